@@ -127,9 +127,11 @@ def detach(folder, original):   # type: (str, str) -> None
 
 
 def special(folder, found):     # type: (str, list[str]) -> list[str]
-    """Returns the names of sockets and the like, which a server may have left and nobody can copy."""
+    """Returns the names of sockets and the like, which a server may have left and nobody can copy,
+    and the lost+found of a mounted volume, which only root can read."""
     modes = [(name, os.lstat(os.path.join(folder, name)).st_mode) for name in found]
-    return [name for name, mode in modes if not (stat.S_ISREG(mode) or stat.S_ISDIR(mode) or stat.S_ISLNK(mode))]
+    return [name for name, mode in modes
+            if name == "lost+found" or not (stat.S_ISREG(mode) or stat.S_ISDIR(mode) or stat.S_ISLNK(mode))]
 
 
 def restore_programs(folder):   # type: (str) -> None

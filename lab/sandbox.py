@@ -23,14 +23,15 @@ import sys
 import fcntl
 
 import installed
+from mounts import BIND, PRIVATE, READ_ONLY, RECURSIVE, REMOUNT, make_mount_point, mount, mount_table
 from namespaces import NEW_NETWORK, NEW_USER, set_up_network, system, unshare
+from overlays import Overlays
 from texts import raw
 
 NAME = "sandbox" if installed.PROGRAM else "sandbox.py"     # begins each error message
 
 # From the system headers sched.h, sys/mount.h and sys/prctl.h.
 NEW_MOUNTS, NEW_IPC, NEW_PROCESSES = 0x00020000, 0x08000000, 0x20000000
-READ_ONLY, REMOUNT, BIND, RECURSIVE, PRIVATE = 1, 32, 4096, 16384, 1 << 18
 KEPT_FLAGS = {"nosuid": 2, "nodev": 4, "noexec": 8, "noatime": 1024, "nodiratime": 2048, "relatime": 1 << 21}
 DIE_WITH_PARENT, ADOPT_ORPHANS = 1, 36
 
@@ -44,21 +45,7 @@ DEVICES = ("null", "zero", "full", "random", "urandom")
 KERNEL_FILES = ("/proc/sys", "/proc/sysrq-trigger", "/proc/irq", "/proc/bus", "/proc/fs")
 TMP_SIZE = "2g"     # the limit on everything written to /tmp and to copies
 MIB = 1 << 20
-
-
-def mount(source, target, kind=None, flags=0, data=None):
-    try:
-        system("mount", raw(source), raw(target), kind and raw(kind), ctypes.c_ulong(flags), data and raw(data))
-    except OSError as error:
-        raise OSError(error.errno, "%s on %s: %s" % (kind or "mount", target, os.strerror(error.errno)))
-
-
-def make_mount_point(path, is_file):
-    folder = os.path.dirname(path) if is_file else path
-    if not os.path.isdir(folder):
-        os.makedirs(folder)
-    if is_file:
-        open(path, "w").close()
+LATER_THREADS = 4096    # room for the cases that start later, if there is no user namespace
 
 
 def python_prefix():
@@ -74,7 +61,8 @@ class Files(object):
         # What each folder becomes: "empty", "read" (only), "write", or "copy", which writes to a
         # separate layer that is removed with the sandbox.
         self.folders = {"/tmp": "empty", os.path.dirname(os.path.dirname(os.path.realpath(__file__))): "read"}
-        for kind, paths in (("read", options.read), ("copy", options.copy), ("write", options.write),
+        copies = options.copy + ([options.home] if options.home else [])
+        for kind, paths in (("read", options.read), ("copy", copies), ("write", options.write),
                             ("empty", options.hide)):
             self.folders.update((os.path.realpath(path), kind) for path in paths if os.path.exists(path))
         self.folders.update({"/tmp": "empty"})      # also if it is the home directory
@@ -87,7 +75,8 @@ class Files(object):
         # What is in an empty folder need not be hidden. There may be thousands of submissions.
         self.folders = dict((path, kind) for path, kind in self.folders.items()
                             if (kind, self.around(path)) != ("empty", "empty"))
-        self.layers = 0
+        self.options = options
+        self.overlays = None
 
     def around(self, path):
         """Returns what the nearest folder around this path becomes, or None."""
@@ -99,6 +88,7 @@ class Files(object):
 
     def arrange(self):
         mount("none", "/", flags=RECURSIVE | PRIVATE)
+        self.overlays = Overlays(self.options.layer, self.options.save_layer, list(self.folders))
         opened = dict((path, os.open(path, os.O_RDONLY)) for path, kind in self.folders.items() if kind != "empty")
         # Outer folders first, since each may hide or show part of the one around it. /tmp is the
         # very first, since it holds the layers of copies.
@@ -109,6 +99,9 @@ class Files(object):
             self.arrange_one(path, self.folders[path], original)
         for descriptor in opened.values():
             os.close(descriptor)
+        if self.options.home and os.path.isfile("/etc/passwd"):
+            self.register_home()
+        self.overlays.seal()
         self.make_devices()
         self.protect()
         mount("proc", "/proc", "proc")
@@ -125,14 +118,17 @@ class Files(object):
         elif kind == "empty":
             mount("tmpfs", path, "tmpfs", data="mode=1777,size=" + TMP_SIZE)
         elif kind == "copy":
-            self.layers += 1
-            upper, work = ["/tmp/.layers/%d/%s" % (self.layers, name) for name in ("upper", "work")]
-            os.makedirs(upper)
-            os.makedirs(work)
-            mount("overlay", path, "overlay",
-                  data="lowerdir=%s,upperdir=%s,workdir=%s,userxattr" % (original, upper, work))
+            self.overlays.add(path, original)
         else:
             mount(original, path, flags=BIND | RECURSIVE)
+
+    def register_home(self):
+        """Puts the home directory into /etc/passwd, where Java looks for it instead of in $HOME."""
+        entry = "student:x:%d:%d::%s:/bin/sh\n" % (os.getuid(), os.getgid(), self.options.home)
+        path = os.path.join(self.overlays.new_folder(), "passwd")
+        with open("/etc/passwd", "rb") as source, open(path, "wb") as out:
+            out.write(raw(entry) + source.read())
+        mount(path, "/etc/passwd", flags=BIND)
 
     @staticmethod
     def make_devices():
@@ -150,12 +146,9 @@ class Files(object):
 
     def protect(self):
         """Makes every mount read-only except the writable folders, /tmp, /proc and /dev."""
-        writable = [raw(path) for path, kind in self.folders.items() if kind in ("copy", "write")]
-        with open("/proc/self/mountinfo", "rb") as source:
-            fields = [line.split(b" ") for line in source]
-        for path, options in [(each[4], each[5].split(b",")) for each in fields]:
-            path = re.sub(br"\\([0-7]{3})", lambda found: bytes(bytearray([int(found.group(1), 8)])), path)
-            if path in writable or path == b"/tmp" or re.match(b"/(proc|dev)(/|$)", path):
+        writable = set(path for path, kind in self.folders.items() if kind == "write").union(self.overlays.changes)
+        for path, options in mount_table():
+            if path in writable or path == "/tmp" or re.match("/(proc|dev)(/|$)", path):
                 continue
             kept = sum(flag for name, flag in KEPT_FLAGS.items() if name.encode("ascii") in options)
             try:
@@ -244,7 +237,7 @@ def limit(options):
     """Sets limits in the kernel, which also hold between two checks of the usage."""
     schedule(AS_OTHERS, 0)
     # Without a user namespace, the kernel also counts whatever else the user runs.
-    others = threads_of_user() if options.no_namespaces else 0
+    others = threads_of_user() + LATER_THREADS if options.no_namespaces else 0
     for which, most in ((resource.RLIMIT_CORE, 0), (resource.RLIMIT_FSIZE, FILE_BYTES),
                         (resource.RLIMIT_NPROC, others + options.processes)):
         hard = resource.getrlimit(which)[1]
@@ -308,6 +301,7 @@ def run_bare(options):
     system("prctl", ADOPT_ORPHANS, 1, 0, 0, 0)
     command = os.fork()
     if command == 0:
+        os.setsid()     # for its share of the processors, as in `run`
         limit(options)
         execute(options.command)
     status = wait(command, options)
@@ -325,6 +319,18 @@ def run_bare(options):
                 pass
         except OSError:
             pass    # none is left
+
+
+def empty_namespace():
+    """Kills the other processes of the sandbox, and waits for their end."""
+    assert os.getpid() == 1, "outside the sandbox, this would kill all of the user's processes"
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+    try:
+        os.kill(-1, signal.SIGKILL)
+        while True:
+            os.wait()
+    except OSError:
+        pass    # none is left
 
 
 def run(options):
@@ -349,7 +355,8 @@ def run(options):
         if not options.network:
             set_up_network()
         here = os.getcwd()
-        Files(options).arrange()
+        files = Files(options)
+        files.arrange()
         os.chdir(here if os.path.isdir(here) else "/")      # it may be hidden
     except (OSError, IOError) as error:
         print_error("cannot set up the namespaces: %s" % error)
@@ -358,7 +365,16 @@ def run(options):
     if command == 0:
         limit(options)
         execute(options.command)
-    os._exit(wait(command, options))
+    status = wait(command, options)
+    if options.save_layer and status != EXCEEDED:
+        empty_namespace()
+        schedule(AS_OTHERS, 0)
+        try:
+            files.overlays.save()
+        except EnvironmentError as error:
+            print_error("cannot keep the changes to the home directory: %s" % error.strerror)
+            status = UNUSABLE
+    os._exit(status)
 
 
 def arguments(argv):
@@ -370,6 +386,10 @@ def arguments(argv):
     parser.add_argument("--write", action="append", default=[], metavar="DIR", help="a folder that may be written to")
     parser.add_argument("--copy", action="append", default=[], metavar="DIR",
                         help="a writable folder whose changes are discarded when the command ends")
+    parser.add_argument("--home", metavar="DIR", help="like --copy, and the user's home directory in /etc/passwd")
+    parser.add_argument("--save-layer", metavar="DIR", help="an empty folder that keeps the changes to the copies")
+    parser.add_argument("--layer", action="append", default=[], metavar="DIR",
+                        help="start with the changes that --save-layer has kept")
     parser.add_argument("--no-namespaces", action="store_true",
                         help="only apply the limits, and kill the processes that remain")
     parser.add_argument("--network", action="store_true", help="keep the machine's network")

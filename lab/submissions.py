@@ -6,6 +6,7 @@ output or other submissions, cannot change them, and leaves nothing behind. Pyth
 """
 from __future__ import print_function
 
+import contextlib
 import fnmatch
 import os
 import re
@@ -17,12 +18,14 @@ import threading
 
 import generated
 import handed_in
+import homes
 import labs
 import pacing
 import replay_command
 import runner
 import sandbox
 import saved_runs
+import scratch_folders
 from expected_logs import ExpectedLogs
 from grader_addresses import SPAWNING
 from grader_case import Case
@@ -74,6 +77,7 @@ class Submission(object):
         self.kept = kept
         self.work = path        # where it is built and run
         self.scratch = None     # a hidden folder that is removed after marking
+        self.home = None
         self.hidden = []
         self.program = own_program() if path == HERE else None      # it may be in a hidden folder, such as /tmp
         self.readable = [self.program] if self.program else []
@@ -90,9 +94,10 @@ class Submission(object):
     def prepare(self, scratch):    # type: (str) -> None
         """Copies and builds the submission."""
         self.scratch = scratch
-        if self.path == HERE:
-            return      # grading.py has already built it
         try:
+            self.home = homes.create(scratch, self.hidden, self.options.namespaces)
+            if self.path == HERE:
+                return      # grading.py has already built it
             self.copy()
             if not self.broken and self.has("build"):
                 self.build()
@@ -138,15 +143,20 @@ class Submission(object):
         self.broken = self.dangling_link("build") or ["./build " + verdict] + last_lines
 
     def execute(self, program, seconds, *more):
-        """Runs a program that may change the copy. Returns its status, or None after so many seconds, and its
-        output."""
+        """Runs a program that may change the copy and the home directory. Returns its status, or None after so
+        many seconds, and its output."""
+        with self.home.changing() as keeping:
+            return self.run_program(program, seconds, keeping + list(more))
+
+    def run_program(self, program, seconds, more):
         interpreter = command_line(os.path.join(self.work, program))[:-1]
         command = self.sandboxed(interpreter + ["./" + program], "--write", self.work, *more,
                                  memory=BUILD_MEMORY, processes=BUILD_PROCESSES)
         until = now() + seconds
         with open(os.path.join(self.kept, program + ".txt"), "w+b") as out, open(os.devnull) as null:
             with SPAWNING:
-                running = subprocess.Popen(command, cwd=self.work, stdin=null, stdout=out, stderr=out, close_fds=True)
+                running = subprocess.Popen(command, cwd=self.work, stdin=null, stdout=out, stderr=out, close_fds=True,
+                                           env=dict(os.environ, **self.home.variables()))
             timer = threading.Timer(seconds, running.kill)
             timer.start()
             status = running.wait()
@@ -181,10 +191,7 @@ class Submission(object):
             line.extend(["--hide", folder])
         for path in self.readable:
             line.extend(["--read", path])
-        home = os.path.expanduser("~")
-        if os.path.isdir(home) and os.path.realpath(home) != "/":
-            line.extend(["--copy", home])
-        return line + ["--"] + command
+        return line + self.home.sandbox_options() + ["--"] + command
 
 
 class SubmissionCase(Case):
@@ -193,6 +200,8 @@ class SubmissionCase(Case):
     def __init__(self, name, submission, kept):    # type: (str, Submission, str) -> None
         Case.__init__(self, name, submission.options.dir, kept, submission.options)
         self.submission = submission
+        self.is_alone = True    # without namespaces: no other run of the submission overlaps this one
+        self.work = self.home = None    # without namespaces: its own copies, while it runs
         self.skipped = False
         self.unmarked = None    # why it could not be run
         self.seconds = 0.0
@@ -243,13 +252,15 @@ class SubmissionCase(Case):
                 "processes": self.options.processes or max(512, servers * (64 + 4 * (servers - 1)))}
 
     def command(self):    # type: () -> list[str]
-        command = Case.command(self) + ["--servers", self.submission.work, "--fail-fast", "--server-output"]
+        work = self.work or self.submission.work
+        command = Case.command(self) + ["--servers", work, "--fail-fast", "--server-output"]
+        command.insert(1, "-s")     # what the build has installed with `pip --user` is not for the master
         if not self.options.strict:     # only then does it count what probes find
             command.append("--no-probes")
         if self.options.connect_after:
             command.extend(["--connect-after", str(self.options.connect_after)])
         more = ["--copy", os.path.dirname(self.copied)] if self.configuration() else []
-        return self.submission.sandboxed(command, "--copy", self.submission.work, *more, **self.limits())
+        return self.submission.sandboxed(command, "--copy", work, *more, **self.limits())
 
     def configuration(self):
         """Returns a copy of the configuration in a folder of its own, since the cases are hidden."""
@@ -264,6 +275,7 @@ class SubmissionCase(Case):
         # another.
         environment = Case.environment(self, host)
         del environment["CHATROOM_HOST"]
+        environment.update((self.home or self.submission.home).variables())
         if self.submission.program:
             environment["LAB_BINARY"] = self.submission.program     # a link on the way to it may be hidden
             keeps_files = labs.choose(self.options, self.read(".input")).name in ("commit", "paxos")
@@ -286,8 +298,21 @@ class SubmissionCase(Case):
             self.skipped = True
         else:
             began = now()
-            Case.run(self, addresses, stopping)
+            with self.private_files():
+                Case.run(self, addresses, stopping)
             self.seconds = now() - began
+
+    @contextlib.contextmanager
+    def private_files(self):
+        """Copies the submission's folder and home directory for one run, unless the sandbox does."""
+        submission = self.submission
+        if self.options.namespaces or submission.path == HERE:
+            yield
+            return
+        with scratch_folders.temporary(submission.scratch) as folder, \
+                scratch_folders.copy_of(submission.work, submission.scratch, self.is_alone) as self.work:
+            self.home = submission.home.copy(os.path.join(folder, "home"))
+            yield
 
     def judge(self, status, out, err, told):
         failure = self.fault_of_case() or fault_of_master(status, err, told)
@@ -455,7 +480,7 @@ def mark(cases, kept, options):
         print_text(u"grading.py: interrupted: add --resume to go on from the verdicts in %s/" % label(kept), 2)
         raise
     finally:
-        shutil.rmtree(scratch, ignore_errors=True)
+        scratch_folders.remove(scratch)
     results = final_results()
     summary(sheet.totals())
     sheet.save()

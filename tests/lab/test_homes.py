@@ -1,0 +1,120 @@
+"""Tests the private home directory of a submission, with and without namespaces."""
+import os
+import random
+import subprocess
+import sys
+import unittest
+
+from bench import Bench, LAB, possible
+from test_submissions import boxed, needs_sandbox
+
+BUILD = """#!/bin/sh -e
+cd
+test ! -e .m2/installed
+echo %s > .m2/installed
+echo changed >> .npmrc
+rm .m2/outdated
+mkdir -p .local/bin go/module "$XDG_CACHE_HOME/tool"
+touch go/module/file state-of-a-self-test
+chmod 555 go/module
+cp .toolchain/run .local/bin/installed-tool
+"""
+PROCESS = """#!/bin/sh -ex
+test "$(cat ~/.m2/installed ~/.m2/settings.xml ~/.npmrc | xargs)" = "%s mirror registry changed"
+test ! -e ~/.m2/outdated -a ! -e ~/state-of-a-self-test -a -e ~/go/module/file -a -d ~/.cache/tool
+installed-tool
+~/.toolchain/run
+mkdir state ~/state ~/.cache/state
+%s
+exec "%s" student.py plain "$@"
+"""
+LIST = "find . -mindepth 1 -printf '%p %y %l\\n' | sort; grep -r . . | sort"
+
+
+def listing(folder):
+    return subprocess.check_output(["sh", "-c", LIST], cwd=folder)
+
+
+class Homes(Bench):
+    def setUp(self):
+        Bench.setUp(self)
+        self.home = self.path("home")
+        for folder in ("home/.m2", "home/.cache", "home/.toolchain", "home/a, b:c/drive", "home/tmp", "cases", "tmp"):
+            os.makedirs(self.path(folder))
+        self.write("home/.m2/settings.xml", "mirror\n")
+        self.write("home/.m2/outdated", "old\n")
+        self.write("home/.npmrc", "registry\n")
+        self.write("home/.toolchain/run", "#!/bin/sh\n", 0o755)
+        self.write("cases/one.input", "0 start 1 17431\n0 alive\n")
+        self.write("cases/one.output", "alive 0\n")
+
+    def check_marking(self, check="", prefix=(), options=(), temporary="tmp"):
+        """Marks two submissions twice each. Their servers start only if they find the right files."""
+        command = list(prefix) + [sys.executable, "grading.py", "cases", "--repeat=2", "--connect-after=0.1"]
+        for name in ("ann", "bob"):
+            os.makedirs(self.path("class", name))
+            self.write("class/%s/build" % name, BUILD % name)
+            self.write("class/%s/process" % name, PROCESS % (name, check, sys.executable))
+            self.write("class/%s/stopall" % name, "rm -f ~/state-of-a-self-test\n")
+            with open(os.path.join(LAB, "student.py")) as source:
+                self.write("class/%s/student.py" % name, source.read())
+            command.append("--submission=class/" + name)
+        before = listing(self.home)
+        environment = self.environment(HOME=self.home, XDG_CACHE_HOME=self.home + "/.cache", TMPDIR=self.path(temporary),
+                                       PATH=self.home + "/.local/bin:" + os.environ["PATH"])
+        grader = subprocess.Popen(command + list(options), cwd=self.folder, env=environment,
+                                  stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
+        self.assertIn(b"\n2 passed, 0 failed\n", grader.communicate()[0])
+        self.assertEqual(listing(self.home), before)
+        self.assertEqual(os.listdir(self.path(temporary)), [])
+
+    @needs_sandbox
+    def test_servers_find_what_their_own_build_installed(self):
+        self.check_marking('test "$(getent passwd $(id -u) | cut -d: -f6)" = "$HOME"')
+
+    @needs_sandbox
+    def test_the_temporary_folder_may_be_in_the_home(self):
+        self.check_marking(temporary="home/tmp")
+
+    @unittest.skipUnless(possible("-rm"), "this machine allows no namespaces")
+    def test_mounts_stay_visible_and_hidden_files_stay_hidden(self):
+        self.write("home/answers", "the-secret\n")
+        self.write("hidden", "home/answers\n")
+        mounts = """for each in home/a*/drive home/.cache class/ann/volume; do
+                        mkdir -p "$each"; mount -t tmpfs none "$each"; touch "$each/mounted"
+                    done
+                    mount --bind home/.npmrc home/.npmrc
+                    exec "$@" """
+        self.check_marking('rm ~/a*/drive/mounted; test -z "$(grep -rs the-secre[t] ~ /tmp/.layers)"',
+                           ["unshare", "-rm", "sh", "-ec", mounts, "-"], ["--hide=hidden"])
+
+    def test_without_namespaces(self):
+        self.change("lab/sandbox.py", "        unshare(NEW_USER", "        system('missing', NEW_USER")
+        self.check_marking('echo "$JAVA_TOOL_OPTIONS" | grep -F "user.home=\\"$HOME\\""')
+
+    @needs_sandbox
+    def test_layers_reproduce_any_changes(self):
+        chance = random.Random(0)
+        actions = ["rm -rf %s", "mkdir -p %s", "mkdir -p %s", "echo text >> %s", "ln -s /nowhere/x %s", "mv %s c"]
+
+        def changes():
+            """Returns a script with independent changes in many folders. Some of them fail."""
+            steps = []
+            for folder in range(12):
+                steps.append("mkdir -p '{0}/{1}' && cd '{0}/{1}' || exit".format(self.home, folder))
+                for _ in range(8):
+                    path = "/".join(chance.choice("ab") for _ in range(chance.randint(1, 3)))
+                    steps.append(chance.choice(actions) % path)
+            return "(%s) 2> /dev/null; " % "; ".join(steps)
+
+        show = "cd '%s'; %s" % (self.home, LIST)
+        original = subprocess.check_output(["sh", "-c", changes() + changes() + show])
+        options = ["--home", self.home]
+        for layer in (self.path("first"), self.path("second")):
+            os.mkdir(layer)
+            changed = boxed(*options + ["--save-layer", layer, "--", "sh", "-c", changes() + show])
+            self.assertEqual(changed[0], 0, changed[1])
+            self.assertNotEqual(changed[1], original)
+            options += ["--layer", layer]
+            self.assertEqual(boxed(*options + ["--", "sh", "-c", show]), changed)
+        self.assertEqual(listing(self.home), original)
