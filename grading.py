@@ -10,6 +10,7 @@ sys.path.insert(1, os.path.join(os.path.dirname(os.path.realpath(__file__)), "la
 
 import entry_points
 import installed
+import texts
 from grader_main import main
 from master_signals import as_init
 
@@ -21,6 +22,7 @@ if __name__ == "__main__":
         except EnvironmentError as failure:
             sys.exit("grading.py: %s" % failure)
 else:
+    SHOWN_CHARS = texts.SHOWN_CHARS     # release 0.1 defined it here
     entry_points.export(globals(), [
         "grader_addresses", "grader_case", "grader_output", "grader_jobs", "grader_options", "grader_selection",
         "grader_main",
