@@ -7,6 +7,7 @@ import errno
 import socket
 import struct
 
+import mirrors
 import namespaces
 import packet_filter
 
@@ -39,13 +40,16 @@ def checksum(data):     # type: (bytes) -> int
 class Tap(object):
     """Captures the datagrams that are sent in a network, and delivers those of other networks there."""
 
-    def __init__(self, network):    # type: (namespaces.Network) -> None
+    def __init__(self, network):    # type: (mirrors.Node) -> None
         self.network = network
         self.senders = {}   # type: dict[int, socket.socket]
         self.socket = network.open(socket.AF_PACKET, socket.SOCK_DGRAM)
         self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, QUEUE_BYTES)
         packet_filter.attach(self.socket, packet_filter.sent_with(socket.IPPROTO_UDP))
         self.socket.bind((namespaces.LOOPBACK_NAME, packet_filter.ALL_PROTOCOLS))
+
+    def fileno(self):   # type: () -> int
+        return self.socket.fileno()
 
     def read(self):     # type: () -> list[Datagram]
         captured = []   # type: list[Datagram]

@@ -17,6 +17,7 @@ import socket
 import journal
 import process_tree
 import socket_table
+from links import obstacle
 from master_connection import dial
 from master_errors import LabError, TimedOut, names
 from master_waits import now, poll, ready
@@ -43,6 +44,9 @@ def check_links(master):
         raise not_applied(master, relays.failure)
     with master.signals:
         relays.refresh()
+    why = relays.blocked() and obstacle(master)
+    if why:
+        raise not_applied(master, "links cannot be cut here without namespaces: " + why + master.without_relays)
     if relays.blocked() and not relays.used:
         for server in master.running():
             link_addresses(master, server)
@@ -98,12 +102,12 @@ def kill(master, command):
         master.forget(server)
         if master.probes:
             await_views(master, SILENCE_LIMIT, "%d kill" % command.pid)
-    elif master.relays:
+    elif master.relays and not obstacle(master):
         with master.signals:
             master.relays.doom(server.pid, command.after, server.address[1], processes(master, server).groups())
     else:
         master.print_stderr("warning: server %d runs until `%d kill`: counting its messages needs --cuts, Linux, and"
-                            " root or unprivileged user namespaces" % (server.pid, server.pid))
+                            " namespaces or servers that use LAB_ADDRESSES" % (server.pid, server.pid))
 
 
 def pause(master, command):
@@ -183,7 +187,7 @@ def link_addresses(master, server):
     """Returns the kind, family and address of each link port. A server that only dials has none. Raises
     LabError if no fault can reach its links."""
     if not (master.foreign and process_tree.has_proc()):
-        return [(TCP, socket.AF_INET, (master.host, master.base_port() + server.pid))]
+        return [(TCP, socket.AF_INET, (master.host, master.book.own_port(server.pid)))]
     inodes = server.tree.sockets()
     with server.network, contextlib.closing(socket_table.SocketTable()) as table:
         ports = table.link_ports(inodes, server.address[1])

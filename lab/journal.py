@@ -14,6 +14,7 @@ FAILURE = b"failure"    # why the master itself could not do its work
 STATUS = b"status"      # the script is over, with this exit status
 NO_START = b"no-start"      # a server has ended, or taken no connection, when it was started
 STALLED = b"stalled"        # the machine has kept the master from running
+BYPASS = b"bypass"          # of a probe: why proxies cannot serve the servers, or nothing if they can
 VIOLATION = b"violation"    # `LINE PROPERTY DETAIL` of a checked script; line 0 is its end
 
 
@@ -52,4 +53,5 @@ class Journal(object):
         self.stalled = any(kind == STALLED for kind, _ in records)
         self.failed_start = any(kind == NO_START for kind, _ in records)
         self.violation = next((Violated(text) for kind, text in records if kind == VIOLATION), None)
+        self.bypass = next((text for kind, text in records if kind == BYPASS), None)
         self.status = next((int(text) for kind, text in reversed(records) if kind == STATUS), None)

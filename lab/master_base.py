@@ -12,6 +12,7 @@ import signal
 import socket
 import subprocess
 
+import address_book
 import installed
 import journal
 import process_tree
@@ -36,6 +37,7 @@ class Master(object):
     least_port = 10000
     identifying_verbs = ("alive", "broadcast")  # a script that uses one is of this lab
     lists_peers = True              # `alive` lists the servers that a server is linked with
+    lists_addresses = True          # servers get the address book
     connect_after = CONNECT_AFTER
     without_relays = ""             # ends the error of a machine that allows none
 
@@ -61,7 +63,8 @@ class Master(object):
         self.lost = set()       # ids of servers that have ended by themselves, and were not started again
         self.delivered_at = 0   # when the last broadcast of others' servers must have arrived
         self.watchdog = None
-        self.relays = None      # the separate networks of servers, if links can be cut
+        self.relays = None      # they carry the servers' links, if those can be cut
+        self.book = address_book.AddressBook(self.host, self.base_port(), options.ports, options.id_limit)
         self.strangers = []     # connections that stay open
         self.prompt = ""        # the prompt that is shown to a person
         self.watches = {}       # on a terminal: show what servers report to `watch`
@@ -129,6 +132,9 @@ class Master(object):
                 self.fail("Timeout!", "the run took more than %g s%s"
                           % (self.options.timeout, self.partial_replies(self.servers)))
             self.signals.ignore()
+            if self.relays and self.options.ports == address_book.PROBE:
+                import links
+                self.journal.record(journal.BYPASS, links.verdict_of_probe(self))
             if self.relays and self.relays.failure and not self.journal.has_failure:
                 self.journal.record(journal.FAILURE, self.relays.failure)
                 self.fail(self.relays.failure)
@@ -171,10 +177,10 @@ class Master(object):
         return parse(line, self.least_port)
 
     def make_relays(self):
-        """Gives every server a separate network, in which its links can be cut."""
+        """Puts the master between the servers, so that it can cut their links."""
         try:
-            import relays
-            self.relays = relays.Relays(self.host)
+            import links
+            self.relays = links.make_relays(self)
         except (OSError, IOError) as error:
             if self.options.cuts is OPTIONAL:
                 return
@@ -408,7 +414,7 @@ class Master(object):
         if now() >= self.deadline:
             raise TimedOut()
         if server.command is None:
-            why = "it does not accept connections on port %d" % port
+            why = "it does not accept connections on port %d" % server.address[1]
             self.start_failed(pid)
             self.aborted = self.options.fail_fast
         elif unconfirmed == set([pid]):
@@ -439,6 +445,7 @@ class Master(object):
 
     def taken(self, port):
         """Whether something listens on a port, which would be mistaken for the new server."""
+        port = self.book.master_port(port)
         if any(s.address[1] == port for s in self.running()):
             return True     # also if each server has a separate network
         try:
@@ -477,6 +484,9 @@ class Master(object):
         self.spawned += 1
         mark = "%s-%d" % (self.mark, self.spawned)
         environment = dict(self.environment(), **{process_tree.MARK: mark})
+        if self.lists_addresses:
+            environment.update(self.book.variable(command.pid, command.n))
+        command = command._replace(port=self.book.master_port(command.port))
         output = None
         try:
             output = self.capture(command.pid)
@@ -672,7 +682,7 @@ class Master(object):
         too.
         """
         program = os.path.join(self.options.servers, "stopall")
-        if not os.access(program, os.X_OK):
+        if self.options.no_stopall or not os.access(program, os.X_OK):
             return
         try:
             with open(os.devnull, "r+b") as null:

@@ -82,6 +82,8 @@ def main(argv):
         ahead = (b"", False) if os.isatty(0) else labs.read_ahead(script)
         options.cuts = options.cuts or labs.needs_relays(ahead[0])
         lab = labs.choose(options, ahead[0])
+        if lab.name == "chain" and ahead[1]:
+            options.id_limit = ahead[0].count(b"addReplica")
         if options.servers == HERE and not ensure_built(lab):
             return 1
         master = lab(options, signals)

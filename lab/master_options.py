@@ -3,6 +3,7 @@ import argparse
 import os
 import sys
 
+import address_book
 import installed
 from master_base import labs_module
 from master_constants import HERE, REPLY_LIMIT
@@ -27,6 +28,9 @@ Environment, passed on to the servers:
   CHATROOM_BASE_PORT  link port of server 0 (default 3000)
   CHATROOM_RUNTIME    std or smol
   CHATROOM_TIMEOUT    the default of --timeout
+
+The master sets LAB_ADDRESSES for each server: HOST:PORT for every id, separated by
+commas. A server listens at its own entry, and reaches its peers at theirs.
 
 Example:
   printf '0 start 1 10000\\n0 broadcast hello\\n0 get\\n' | python3 master.py
@@ -71,8 +75,8 @@ def arguments(argv):
     parser.add_argument("--server-output", action="store_true",
                         help="copy the servers' standard output to standard error")
     parser.add_argument("--cuts", action="store_true",
-                        help="give each server a separate network, which `cut`, `hold` and `kill after` need; other"
-                             " programs cannot connect to the servers then (default: if the script has one)")
+                        help="relay the servers' links, which `cut`, `hold` and `kill after` need; with namespaces,"
+                             " other programs cannot connect to the servers then (default: if the script has one)")
     parser.add_argument("--fail-fast", action="store_true",
                         help="end the run if a server does not accept connections or takes more"
                              " than %g s to reply" % REPLY_LIMIT)
@@ -83,6 +87,11 @@ def arguments(argv):
                              " begins (default: none, or with --servers 3 as in the courses, and 2 in the lab chain)")
     parser.add_argument("--no-probes", action="store_true",
                         help="with --servers: do not ask `alive` to check the grid after `start` and `crash`")
+    # For the grader, on a machine without namespaces.
+    parser.add_argument("--ports", choices=[address_book.FIXED, address_book.ASSIGNED, address_book.PROBE],
+                        help=argparse.SUPPRESS)
+    parser.add_argument("--without-stopall", dest="no_stopall", action="store_true", help=argparse.SUPPRESS)
+    parser.set_defaults(id_limit=address_book.MOST_ENTRIES)
     options = parser.parse_args(argv)
     if options.help:
         parser.epilog = HELP % labs_module().choose(options, b"").commands

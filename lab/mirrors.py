@@ -1,30 +1,73 @@
 """Makes the ports of each server appear in the networks of the others. Python 2.7 and 3.
 
 A *mirror* is a socket of ours, bound to the same address and port as a socket of another server. So the port is
-taken, as it would be on one machine. A TCP mirror also listens, unless the link to its server is cut.
+taken, as it would be on one machine. A TCP mirror also listens.
 """
 import errno
 import os
 import socket
 
 import namespaces
+import packet_filter
 import socket_table
 from socket_table import TCP, UDP
 
 BACKLOG = 1024      # connections that wait at a mirror; the kernel makes further ones try again
 
 
-class Node(namespaces.Network):
-    """The network of one server, with the server's own ports and the mirrors of all others."""
+def begin_connection(far, destination, source=None):
+    # type: (socket.socket, tuple[object, ...], tuple[object, ...] | None) -> bool
+    """Closes the socket and returns False if it gets no source port. A refusal shows at the first read."""
+    far.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    try:
+        if source:
+            far.bind(source)
+        far.connect(destination)
+    except EnvironmentError as error:
+        if error.errno not in (errno.EINPROGRESS, errno.ECONNREFUSED):
+            far.close()
+            return False
+    return True
 
-    def __init__(self, pid, home, host):    # type: (int, int, str) -> None
-        namespaces.Network.__init__(self, home, host)
+
+class Node(object):
+    """One server's own ports, and the mirrors through which it reaches all others. Inside `with`, this thread is in
+    the server's network."""
+
+    def __init__(self, pid, table):     # type: (int, socket_table.SocketTable) -> None
         self.pid = pid
-        with self:
-            self.table = socket_table.SocketTable()
+        self.table = table
         self.sockets = {TCP: {}, UDP: {}}   # type: dict[int, dict[int, socket_table.Port]]
         self.ports = {TCP: set(), UDP: set()}   # type: dict[int, set[socket_table.Port]]
         self.mirrors = {}   # type: dict[socket_table.Port, Mirror]
+
+    def __enter__(self):    # type: () -> None
+        pass
+
+    def __exit__(self, *_):     # type: (object) -> None
+        pass
+
+    def shown_to(self, node):   # type: (Node) -> set[socket_table.Port]
+        """Returns the ports at which another server finds this one."""
+        raise NotImplementedError
+
+    def dial(self, near, source):   # type: (socket.socket, tuple[str, int]) -> socket.socket
+        """Begins to connect to this server, for a connection that one of its mirrors has accepted from `source`."""
+        raise NotImplementedError
+
+    def mark_as_relay(self, sender):    # type: (socket.socket) -> None
+        """Keeps what a socket of ours sends from counting as the server's."""
+
+    def out_of_ports(self):     # type: () -> OSError
+        return OSError(errno.EADDRNOTAVAIL, "no port is left for a connection to server %d" % self.pid)
+
+    def open(self, family, kind, protocol=0):   # type: (int, int, int) -> socket.socket
+        """Returns a nonblocking socket in the server's network."""
+        with self:
+            made = socket.socket(family, kind, protocol)
+        namespaces.close_on_exec(made.fileno())
+        made.setblocking(False)
+        return made
 
     def scan(self, kind):   # type: (int) -> bool
         """Finds the server's own ports of one kind, and returns whether they have changed."""
@@ -38,14 +81,37 @@ class Node(namespaces.Network):
         return self.ports[kind] != before
 
 
+class PrivateNode(namespaces.Network, Node):
+    """A server in a network namespace of its own."""
+
+    def __init__(self, pid, home, host):    # type: (int, int, str) -> None
+        namespaces.Network.__init__(self, home, host)
+        with self:
+            Node.__init__(self, pid, socket_table.SocketTable())
+
+    def shown_to(self, node):   # type: (Node) -> set[socket_table.Port]
+        return self.ports[TCP] | (self.ports[UDP] - node.ports[UDP])
+
+    def dial(self, near, source):   # type: (socket.socket, tuple[str, int]) -> socket.socket
+        """Dials from the caller's address, and from its port if that is free: a server may know its peers by them."""
+        for port in (source[1], 0):
+            far = self.open(near.family, TCP)
+            if begin_connection(far, near.getsockname(), (source[0], port) + source[2:]):
+                return far
+        raise self.out_of_ports()
+
+    def mark_as_relay(self, sender):    # type: (socket.socket) -> None
+        packet_filter.mark_as_relay(sender)
+
+
 class Mirror(object):
     """Stands for a port of `owner` in the network `node`. Raises EADDRINUSE if the port is taken there."""
 
-    def __init__(self, port, node, owner, listens):     # type: (socket_table.Port, Node, Node, bool) -> None
+    def __init__(self, port, node, owner):  # type: (socket_table.Port, Node, Node) -> None
         self.port = port
         self.node = node
         self.owner = owner
-        self.listens = listens
+        self.listens = port.kind == TCP
         self.socket = node.open(port.family, port.kind)
         self.inode = os.fstat(self.socket.fileno()).st_ino
         try:
@@ -59,18 +125,14 @@ class Mirror(object):
             self.socket.close()
             raise
 
+    def is_served(self):    # type: () -> bool
+        """Whether the owner still has the port."""
+        return self.port in self.owner.shown_to(self.node)
+
     def bind_tcp(self):     # type: () -> None
-        # A socket that does not listen keeps others off its port only if it does without SO_REUSEADDR.
-        try:
-            self.bind()
-        except EnvironmentError as error:
-            if error.errno != errno.EADDRINUSE:
-                raise
-            self.set(socket.SO_REUSEADDR, True)     # the connections of an earlier mirror are still there
-            self.bind()
-        self.set(socket.SO_REUSEADDR, self.listens)
-        if self.listens:
-            self.socket.listen(BACKLOG)
+        self.set(socket.SO_REUSEADDR, True)     # the connections of an earlier mirror may still be there
+        self.bind()
+        self.socket.listen(BACKLOG)
 
     def bind_udp(self):     # type: () -> None
         # Servers that broadcast or multicast share a port, by either option.

@@ -44,6 +44,25 @@ def unshare(spaces):    # type: (int) -> None
             out.write(text)
 
 
+def check_networks():   # type: () -> None
+    """Raises OSError unless this process may create networks. A child tries, since there is no way back from a
+    failure: Ubuntu 24.04 grants the namespace, but not the right to bring its loopback up."""
+    child = os.fork()
+    if child == 0:
+        status = errno.EPERM
+        try:
+            unshare(NEW_NETWORK)
+            set_up_network()
+            status = 0
+        except EnvironmentError as error:
+            status = error.errno or status
+        finally:
+            os._exit(status)
+    status = os.waitpid(child, 0)[1]
+    if status:
+        raise OSError("no network namespace: " + os.strerror(os.WEXITSTATUS(status) or errno.EPERM))
+
+
 def close_on_exec(descriptor):  # type: (int) -> None
     """Under Python 2, servers would otherwise inherit the descriptor."""
     fcntl.fcntl(descriptor, fcntl.F_SETFD, fcntl.FD_CLOEXEC)
@@ -117,11 +136,3 @@ class Network(object):
 
     def __exit__(self, *_):     # type: (object) -> None
         system("setns", self.home, NEW_NETWORK)
-
-    def open(self, family, kind, protocol=0):   # type: (int, int, int) -> socket.socket
-        """Returns a nonblocking socket in this network."""
-        with self:
-            made = socket.socket(family, kind, protocol)
-        close_on_exec(made.fileno())
-        made.setblocking(False)
-        return made

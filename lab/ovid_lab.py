@@ -46,6 +46,7 @@ class Ovid(Master):
     commands = COMMANDS
     identifying_verbs = ()      # its scripts are known by their addresses
     least_port = 1024
+    lists_addresses = False     # the configuration does
 
     def __init__(self, options, signals):
         Master.__init__(self, options, signals)

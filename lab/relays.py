@@ -1,7 +1,7 @@
-"""The links of a grid in which each server has a separate network namespace. Linux only. Python 2.7 and 3.
+"""The links of a grid, carried by the master so that it can cut and hold them. Linux only. Python 2.7 and 3.
 
-Servers find each other as on one machine, whatever their ports: mirrors.py shows each server's ports to the
-others, and streams.py and datagrams.py carry the traffic, unless the link is cut, or held by strikes.py.
+mirrors.py shows each server's ports to the others, and streams.py and datagrams.py carry the traffic, unless the
+link is cut, or held by strikes.py. proxies.py has the variant that needs no namespaces.
 
 Linux does not announce that a port was opened or closed. So a server's ports are scanned after something was read
 from it and before that is passed on: who hears of a port can dial it, and who hears of a death is refused. The
@@ -23,6 +23,13 @@ import tripwire
 from socket_table import TCP, UDP
 from stalls import now
 
+MYPY = False
+if MYPY:
+    from typing import Callable, Union
+
+    from datagram_proxies import ProxyTap
+    Tap = Union[datagrams.Tap, ProxyTap]
+
 FIRST_INTERVAL = 0.005  # seconds between two scans after a change, which others tend to follow;
 LAST_INTERVAL = 0.1     # each further interval is half as long again, up to this
 END_DELAY = 0.002       # lets a server that dies close its listeners too, before its peers notice and dial again
@@ -41,15 +48,12 @@ class Batch(object):
         self.ended = []         # type: list[streams.Direction]
 
 
-class Relays(object):
-    """All relays of a grid, served by one thread. New connections need both directions of a link."""
+class BaseRelays(object):
+    """All relays of a grid, served by one thread. Subclasses decide how the traffic gets to them."""
 
-    def __init__(self, host):   # type: (str) -> None
-        self.host = host
-        # A private namespace to return to, since this process may be unable to return to the machine's.
-        namespaces.unshare(namespaces.NEW_NETWORK)
-        namespaces.set_up_network(host)
-        self.home = namespaces.current_network()
+    clash = ""      # the failure if the port for a mirror is taken, with a server's id and the port
+
+    def __init__(self):     # type: () -> None
         soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
         resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, min(hard, DESCRIPTORS)), hard))
         self.epoll = select.epoll()
@@ -59,7 +63,7 @@ class Relays(object):
         self.strikes = self.streams.strikes
         self.late = {}      # type: dict[tuple[int, int], list[datagrams.Datagram]]  # for each link with a hold
         self.nodes = {}     # type: dict[int, mirrors.Node]
-        self.taps = {}      # type: dict[mirrors.Node, datagrams.Tap]
+        self.taps = {}      # type: dict[mirrors.Node, Tap]
         self.sources = {}   # type: dict[int, mirrors.Node | mirrors.Mirror]  # by the descriptor of tap or listener
         self.ending = collections.deque()   # type: collections.deque[tuple[float, streams.Direction]]  # each once
         self.clashes = {}   # type: dict[tuple[int, socket_table.Port], float]  # missing mirrors, and since when
@@ -70,10 +74,22 @@ class Relays(object):
         self.used = False       # a server has contacted another
         self.failure = None     # type: str | None  # why the servers may have seen a network that no script asked for
         self.lock = threading.Lock()    # also held while a process is created, which would inherit sockets
+        self.on_traffic = lambda pair, data: None   # type: Callable[[tuple[int, int], bytes], None]
         self.closed = False
         self.thread = threading.Thread(target=self.serve)
         self.thread.daemon = True
         self.thread.start()
+
+    def create_node(self, pid):     # type: (int) -> tuple[mirrors.Node, Tap]
+        raise NotImplementedError
+
+    def create_tripwire(self, node, after, master_port, groups):
+        # type: (mirrors.Node, int, int, set[int]) -> tripwire.Wire
+        raise NotImplementedError
+
+    def receivers(self, datagram):      # type: (datagrams.Datagram) -> list[mirrors.Node]
+        """Returns the servers that are known to have a datagram's port."""
+        raise NotImplementedError
 
     def close(self):    # type: () -> None
         """Ends the thread, and waits for it."""
@@ -85,13 +101,12 @@ class Relays(object):
         self.spare(pid)
         if pid not in self.nodes:
             # Without the lock: this waits for all who create or remove a network on the machine.
-            node = mirrors.Node(pid, self.home, self.host)
-            tap = datagrams.Tap(node)
+            node, tap = self.create_node(pid)
             with self.lock:
                 self.nodes[pid] = node
                 self.taps[node] = tap
-                self.sources[tap.socket.fileno()] = node
-                self.epoll.register(tap.socket, select.EPOLLIN)
+                self.sources[tap.fileno()] = node
+                self.epoll.register(tap.fileno(), select.EPOLLIN)
                 self.update_mirrors()
         self.refresh()
         return self.nodes[pid]
@@ -118,6 +133,8 @@ class Relays(object):
         self.update_mirrors()
         for direction in self.streams.directions.values():
             self.streams.watch(direction)
+        if self.streams.connect():
+            self.hurry()
 
     def hold(self, pair, after):    # type: (tuple[int, int], int) -> None
         with self.lock:
@@ -143,8 +160,7 @@ class Relays(object):
         self.spare(pid)
         node = self.nodes[pid]
         with self.lock, node:
-            own_ports = [port.number for ports in node.ports.values() for port in ports]
-            self.strikes.kills[pid] = tripwire.Tripwire(after, master_port, own_ports, groups)
+            self.strikes.kills[pid] = self.create_tripwire(node, after, master_port, groups)
 
     def spare(self, pid):   # type: (int) -> None
         with self.lock:
@@ -204,6 +220,7 @@ class Relays(object):
                 if not self.streams.read(source):
                     continue
                 if source.buffer:
+                    self.on_traffic(source.pair, source.buffer)
                     batch.writable.append(source)
                     batch.senders.add(source.sender)
                 else:
@@ -223,10 +240,12 @@ class Relays(object):
         return batch
 
     def deliver(self, sender, datagram):    # type: (mirrors.Node, datagrams.Datagram) -> None
-        owners = [node for node in self.taps if any(port.number == datagram.port for port in node.ports[UDP])]
+        owners = self.receivers(datagram)
         # Any server may have opened an unknown port since its last scan.
         for node in owners or self.taps:
             pair = (sender.pid, node.pid)
+            if owners and node is not sender:
+                self.on_traffic(pair, datagram.payload)
             if node is sender or pair in self.cuts:
                 continue
             is_held = self.strikes.is_held(pair)
@@ -260,8 +279,7 @@ class Relays(object):
             self.update_mirrors()
         for (pid, port), since in self.clashes.items():
             if now() > since + CLASH_LIMIT:
-                self.failure = ("server %d and another both got TCP port %d, since faults give them separate networks"
-                                % (pid, port.number))
+                self.failure = self.clash % (pid, port.number)
 
     def hurry(self):    # type: () -> None
         self.interval = FIRST_INTERVAL
@@ -272,11 +290,11 @@ class Relays(object):
         for node in self.nodes.values():
             wanted = self.wanted_mirrors(node)
             for port, mirror in list(node.mirrors.items()):
-                if wanted.get(port) != (mirror.owner, mirror.listens):
+                if wanted.get(port) is not mirror.owner:
                     self.remove(mirror)
             for port in set(wanted).difference(node.mirrors):
                 try:
-                    self.add(mirrors.Mirror(port, node, *wanted[port]))
+                    self.add(mirrors.Mirror(port, node, wanted[port]))
                 except EnvironmentError as error:
                     if error.errno != errno.EADDRINUSE:
                         raise
@@ -285,14 +303,13 @@ class Relays(object):
                         clashes[node.pid, port] = self.clashes.get((node.pid, port), now())
         self.clashes = clashes
 
-    def wanted_mirrors(self, node):     # type: (mirrors.Node) -> dict[socket_table.Port, tuple[mirrors.Node, bool]]
-        """Returns the ports of the other servers, each with its owner and whether its mirror listens."""
-        wanted = {}
+    def wanted_mirrors(self, node):     # type: (mirrors.Node) -> dict[socket_table.Port, mirrors.Node]
+        """Returns the ports of the other servers, each with its owner. A death behind a cut goes unnoticed."""
+        wanted = {port: mirror.owner for port, mirror in node.mirrors.items()
+                  if mirror.listens and (mirror.owner.pid, node.pid) in self.cuts}
         for owner in self.nodes.values():
             if owner is not node:
-                linked = self.cuts.isdisjoint([(node.pid, owner.pid), (owner.pid, node.pid)])
-                wanted.update(dict.fromkeys(owner.ports[TCP], (owner, linked)))
-                wanted.update(dict.fromkeys(owner.ports[UDP] - node.ports[UDP], (owner, False)))
+                wanted.update(dict.fromkeys(owner.shown_to(node), owner))
         return wanted
 
     def add(self, mirror):  # type: (mirrors.Mirror) -> None
@@ -308,3 +325,30 @@ class Relays(object):
             self.epoll.unregister(mirror.socket)
             self.streams.accept(mirror)     # their callers already take these connections for made
         mirror.close()
+
+
+class Relays(BaseRelays):
+    """Gives each server a network namespace, in which it finds the others as on one machine, whatever their ports."""
+
+    clash = "server %d and another both got TCP port %d, since faults give them separate networks"
+
+    def __init__(self, host):   # type: (str) -> None
+        self.host = host
+        namespaces.check_networks()
+        # A private namespace to return to, since this process may be unable to return to the machine's.
+        namespaces.unshare(namespaces.NEW_NETWORK)
+        namespaces.set_up_network(host)
+        self.home = namespaces.current_network()
+        BaseRelays.__init__(self)
+
+    def create_node(self, pid):     # type: (int) -> tuple[mirrors.Node, Tap]
+        node = mirrors.PrivateNode(pid, self.home, self.host)
+        return node, datagrams.Tap(node)
+
+    def create_tripwire(self, node, after, master_port, groups):
+        # type: (mirrors.Node, int, int, set[int]) -> tripwire.Wire
+        own_ports = [port.number for ports in node.ports.values() for port in ports]
+        return tripwire.Tripwire(after, master_port, own_ports, groups)
+
+    def receivers(self, datagram):      # type: (datagrams.Datagram) -> list[mirrors.Node]
+        return [node for node in self.taps if any(port.number == datagram.port for port in node.ports[UDP])]

@@ -3,9 +3,10 @@
 Until the script is over, it sends servers nothing that the lab's own master would not, since a further
 question could hide the failure that the script is to show.
 """
-import socket
+import functools
 
 import labs
+import links
 import texts
 import timeline
 from master_base import Master
@@ -16,44 +17,17 @@ from master_errors import Disconnected, LabError, TimedOut
 from master_servers import Server
 from master_signals import Signals
 from master_waits import now, write
-from relays import Batch, Relays
 from replay_page import Page
 from server_output import ServerOutput
-from socket_table import UDP
 
 MYPY = False
 if MYPY:
     from argparse import Namespace
 
-    from datagrams import Datagram
-    from mirrors import Node
-
 PACE = 0.25         # the pause before each line for our servers, which would be too fast to watch
 LOG_LIMIT = 1.0     # how long a server has for its log after the script
-HEADER_BYTES = {socket.AF_INET: 28, socket.AF_INET6: 48}     # of IP and UDP
 # The request for a server's log, and the first word of the reply.
 LOGS = {"chat": (b"get\n", b"messages"), "paxos": (b"get chatLog\n", b"chatLog")}
-
-
-class WatchedRelays(Relays):
-    """Shows the page what servers send each other."""
-
-    def __init__(self, host, page):     # type: (str, Page) -> None
-        self.page = page
-        Relays.__init__(self, host)
-
-    def read(self, events):     # type: (list[tuple[int, int]]) -> Batch
-        shown = {direction for direction in self.streams.directions.values() if direction.buffer}
-        batch = Relays.read(self, events)
-        for direction in set(batch.writable) - shown:
-            self.page.record(b"traffic", direction.pair, direction.buffer)
-        return batch
-
-    def deliver(self, sender, datagram):    # type: (Node, Datagram) -> None
-        for node in self.nodes.values():
-            if node is not sender and any(port.number == datagram.port for port in node.ports[UDP]):
-                self.page.record(b"traffic", (sender.pid, node.pid), datagram.packet[HEADER_BYTES[datagram.family]:])
-        Relays.deliver(self, sender, datagram)
 
 
 class Watched(Master):
@@ -68,10 +42,13 @@ class Watched(Master):
 
     def make_relays(self):      # type: () -> None
         try:
-            self.relays = WatchedRelays(self.host, self.page)
+            self.relays = links.make_relays(self)
+            self.relays.on_traffic = functools.partial(self.page.record, b"traffic")
         except EnvironmentError as error:
             self.print_stderr("warning: links can be neither shown nor cut here: %s" % error,
                               "  this needs Linux, and root or unprivileged user namespaces")
+        if self.foreign and self.book.is_proxied:
+            self.print_stderr("warning: without namespaces, links are shown only if servers use LAB_ADDRESSES")
 
     def prepare(self):      # type: () -> None
         if not self.options.cuts:   # the page needs relays in any case

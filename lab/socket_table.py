@@ -3,6 +3,7 @@
 It uses sock_diag(7), since reading /proc/net/tcp takes a tenth of a second on a machine with much memory.
 """
 import collections
+import contextlib
 import errno
 import os
 import socket
@@ -29,17 +30,20 @@ def request(kind, body):    # type: (int, bytes) -> bytes
 
 
 CONNECTIONS = request(TCP_OF_ALL_FAMILIES, struct.pack("=52xI4x", ANY_STATE & ~LISTENING))
-PORTS = {
-    TCP: [request(TCP_OF_ALL_FAMILIES, struct.pack("=52xI4x", LISTENING))],
-    UDP: [request(BY_FAMILY, struct.pack("=BB2xI48x", family, socket.IPPROTO_UDP, ANY_STATE))
-          for family in (socket.AF_INET, socket.AF_INET6)],
-}
+
+
+def port_requests(number):      # type: (int) -> dict[int, list[bytes]]
+    only = struct.pack("!H", number)
+    return {TCP: [request(TCP_OF_ALL_FAMILIES, struct.pack("=4x2s46xI4x", only, LISTENING))],
+            UDP: [request(BY_FAMILY, struct.pack("=BB2xI2s46x", family, socket.IPPROTO_UDP, ANY_STATE, only))
+                  for family in (socket.AF_INET, socket.AF_INET6)]}
 
 
 class SocketTable(object):
-    """The sockets of the network namespace in which this was created."""
+    """The sockets of the network namespace in which this was created: all, or those on the port `number`."""
 
-    def __init__(self):     # type: () -> None
+    def __init__(self, number=0):   # type: (int) -> None
+        self.requests = port_requests(number)
         self.netlink = socket.socket(socket.AF_NETLINK, socket.SOCK_DGRAM, SOCK_DIAG)
         namespaces.close_on_exec(self.netlink.fileno())
         # The last answer for each kind, and its meaning: it seldom changes, and parsing costs more than asking.
@@ -52,7 +56,7 @@ class SocketTable(object):
     def ports(self, kind):  # type: (int) -> dict[int, Port]
         """Returns the ports of the listening TCP sockets, or of the bound UDP sockets, by their inodes."""
         try:
-            answer = b"".join(map(self.ask, PORTS[kind]))
+            answer = b"".join(map(self.ask, self.requests[kind]))
         except OSError as error:
             if kind == UDP and error.errno == errno.ENOENT:
                 return {}   # the kernel lacks the module udp_diag, which servers that use TCP do not need
@@ -86,6 +90,14 @@ class SocketTable(object):
             # The closing message has only a status, and may share a part with others.
             if struct.unpack("=IH14x", part[-HEADER_BYTES - 4:]) == (HEADER_BYTES + 4, DONE):
                 return answer[:-HEADER_BYTES - 4]
+
+
+def check_support():    # type: () -> None
+    """Raises EnvironmentError on a system without sock_diag."""
+    if not hasattr(socket, "AF_NETLINK"):
+        raise OSError(errno.ENOSYS, "sock_diag: " + os.strerror(errno.ENOSYS))
+    with contextlib.closing(SocketTable()) as table:
+        table.ports(TCP)
 
 
 def records(answer):    # type: (bytes) -> list[bytes]

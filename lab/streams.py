@@ -3,6 +3,7 @@
 For each connection that a mirror accepts, a second one is made to the server behind it, and bytes are copied
 between the two. A direction that is cut is neither read nor written: its bytes wait in the sockets, as they do
 while a cable is unplugged. One that is held keeps its first message in its buffer, and the rest waits likewise.
+In both cases new connections are accepted and wait, as they do for a paused server, since a refusal would be a message.
 """
 import collections
 import errno
@@ -12,9 +13,7 @@ import struct
 
 import mirrors
 import namespaces
-import packet_filter
 import strikes
-from socket_table import TCP
 from stalls import now
 
 BUFFER_BYTES = 1 << 16  # how many bytes a relay buffers in each direction
@@ -48,19 +47,7 @@ class Call(object):
         return None if is_establishing(self.far) else self.far
 
     def dial(self):     # type: () -> socket.socket
-        """Dials from the caller's address, and from its port if that is free: a server may know its peers by them."""
-        for port in (self.source[1], 0):
-            far = self.mirror.owner.open(self.mirror.port.family, socket.SOCK_STREAM)
-            far.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            try:
-                far.bind((self.source[0], port) + self.source[2:])
-                far.connect(self.near.getsockname())
-            except EnvironmentError as error:
-                if error.errno not in (errno.EINPROGRESS, errno.ECONNREFUSED):
-                    far.close()
-                    continue
-            return far
-        raise OSError(errno.EADDRNOTAVAIL, "no port is left for a connection to server %d" % self.mirror.owner.pid)
+        return self.mirror.owner.dial(self.near, self.source)
 
 
 def is_establishing(connection):    # type: (socket.socket) -> bool
@@ -72,7 +59,7 @@ class Direction(object):
 
     def __init__(self, source, sender, receiver):   # type: (socket.socket, mirrors.Node, mirrors.Node) -> None
         source.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        packet_filter.mark_as_relay(source)
+        sender.mark_as_relay(source)
         self.source = source
         self.sender = sender
         self.pair = (sender.pid, receiver.pid)
@@ -128,8 +115,13 @@ class Streams(object):
         return filled
 
     def must_wait(self, mirror):    # type: (mirrors.Mirror) -> bool
-        """A call to a server that has died is refused even during a hold, or it would reach the next life."""
-        return self.strikes.is_held((mirror.node.pid, mirror.owner.pid)) and mirror.port in mirror.owner.ports[TCP]
+        """A call to a server that has died does not wait, or it would reach the next life."""
+        pair = (mirror.node.pid, mirror.owner.pid)
+        return (self.strikes.is_held(pair) or self.is_cut(pair)) and mirror.is_served()
+
+    def is_cut(self, pair):     # type: (tuple[int, int]) -> bool
+        """New connections need both directions of a link."""
+        return not self.cuts.isdisjoint([pair, pair[::-1]])
 
     def join(self, call, far):  # type: (Call, socket.socket) -> None
         there = Direction(call.near, call.mirror.node, call.mirror.owner)

@@ -1,9 +1,10 @@
-"""A start for the chat lab: a server that knows of no other."""
+"""A start for the chat lab: a server that ignores its peers."""
 from __future__ import annotations
 
 import asyncio
 import sys
 
+import peers
 from master_link import MasterLink
 
 
@@ -15,8 +16,13 @@ class Server:
         self.log: list[str] = []
 
     async def run(self, port: int) -> None:
-        # TODO: listen for peers, connect to them, and send heartbeats.
+        await peers.listen(self.id, self.on_peer)
+        await peers.greet(self.id)
+        # TODO: connect to the peers, and send heartbeats.
         await self.master.serve(port, self.on_command)
+
+    def on_peer(self, line: str) -> None:
+        """TODO: handle a line from a peer."""
 
     def on_command(self, verb: str, rest: str) -> None:
         if verb == "broadcast":

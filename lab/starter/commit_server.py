@@ -4,6 +4,7 @@ from __future__ import annotations
 import asyncio
 import sys
 
+import peers
 from master_link import MasterLink, crash
 
 
@@ -15,12 +16,17 @@ class Server:
         self.playlist: dict[str, str] = {}
 
     async def run(self, port: int) -> None:
+        await peers.listen(self.id, self.on_peer)
+        await peers.greet(self.id)
         # TODO: read this server's log in state/, connect to the peers, and recover.
         await self.master.serve(port, self.on_command, self.announce)
 
     def announce(self) -> None:
         # TODO: only the coordinator says this, and it also does so when it has been elected.
         self.master.send(f"coordinator {self.id}")
+
+    def on_peer(self, line: str) -> None:
+        """TODO: handle a line from a peer."""
 
     def on_command(self, verb: str, rest: str) -> None:
         if verb in ("add", "delete"):

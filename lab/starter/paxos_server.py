@@ -4,6 +4,7 @@ from __future__ import annotations
 import asyncio
 import sys
 
+import peers
 from master_link import MasterLink, crash
 
 
@@ -15,8 +16,13 @@ class Server:
         self.log: list[str] = []
 
     async def run(self, port: int) -> None:
+        await peers.listen(self.id, self.on_peer)
+        await peers.greet(self.id)
         # TODO: read the acceptor's state in state/, connect to the peers, and learn what was decided.
         await self.master.serve(port, self.on_command)
+
+    def on_peer(self, line: str) -> None:
+        """TODO: handle a line from a peer."""
 
     def on_command(self, verb: str, rest: str) -> None:
         if verb == "msg":

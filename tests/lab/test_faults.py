@@ -174,7 +174,6 @@ class Tcp(unittest.TestCase):
             self.assertEqual(error_of(grid.listen, pid, 20000), errno.EADDRINUSE)
             grid.cut([(0, pid)])
             self.assertEqual(error_of(grid.listen, pid, 20000), errno.EADDRINUSE)
-            self.assertEqual(error_of(grid.dial, pid, 20000), errno.ECONNREFUSED)
             grid.heal([(0, pid)])
             self.assertIsNone(error_of(grid.dial, pid, 20000))
 

@@ -1,6 +1,7 @@
 """The master of a checked script in the chain lab."""
 import re
 
+import links
 from chain_lab import PAUSE, Chain
 from labs import DIE_LIMIT
 from master_commands import Command
@@ -41,9 +42,10 @@ class CheckedChain(Checked, Chain):
 
     def execute(self, line):    # type: (bytes) -> bool
         """A script is valid without its holds too, so this lab can be marked on any machine."""
-        if self.relays or not re.match(br"[0-9]+\s+(hold|release)\s+[0-9]+\Z", line):
+        is_hold = re.match(br"[0-9]+\s+(hold|release)\s+[0-9]+\Z", line)
+        if not is_hold or self.relays and not links.obstacle(self):
             return Checked.execute(self, line)
-        self.print_stderr("warning: `%s` is left out: it needs --cuts, Linux, and root or unprivileged user namespaces"
+        self.print_stderr("warning: `%s` is left out: it needs Linux, and namespaces or servers that use LAB_ADDRESSES"
                           % decoded(line))
         return True
 

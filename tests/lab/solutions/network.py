@@ -10,7 +10,6 @@ import socket
 import time
 
 HOST = os.environ.get("CHATROOM_HOST", "127.0.0.1")
-BASE_PORT = 27000
 MAX_BUFFER = 16 << 20   # a connection with more bytes than this in a buffer is closed
 TICK = 0.25
 
@@ -21,7 +20,9 @@ selector = selectors.DefaultSelector()
 
 
 def address(pid):
-    return HOST, BASE_PORT + pid
+    """Returns where this server listens, or where it reaches a peer."""
+    host, _, port = os.environ["LAB_ADDRESSES"].split(",")[pid].rpartition(":")
+    return host, int(port)
 
 
 def crash():
