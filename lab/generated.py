@@ -16,8 +16,8 @@ from grader_addresses import Addresses
 from grader_case import Case
 from grader_output import make_folder, print_text
 from master_constants import HERE
+from master_waits import now
 from replay_command import argument
-from stalls import now
 from texts import shown
 
 MYPY = False
@@ -28,7 +28,7 @@ if MYPY:
 
 FOLDER = "generated"
 WIDTH = 20          # candidates that run at once
-ATTEMPTS = 3        # of a candidate that fails while the machine stands still
+ATTEMPTS = 3        # of a candidate that fails while it is starved
 # Once a script is short, so many seconds from the start are spent on a shorter one, or on one that always fails.
 FOR_SHORTER = 15
 FOR_STEADIER = 90
@@ -170,16 +170,14 @@ class Search(object):
 
     def attempt(self, trial):   # type: (Case) -> None
         for _ in range(ATTEMPTS):
-            trial.reset()
-            with self.pacer.turn(self.over):
-                if not self.over.is_set():
-                    trial.attempt(self.addresses, self.over)
-            if not (trial.violation and trial.stalled):
+            meter = self.pacer.attempt(trial, pacing.Turn(), self.addresses, self.over)
+            if not (trial.may_be_late() and meter.is_starved()):
                 return
+        trial.reset()   # its failure proves nothing
 
     def note(self, candidate, trial):   # type: (Candidate, Case) -> None
         shutil.rmtree(trial.folder)
-        found = None if trial.stalled or trial.failed_start else trial.violation
+        found = None if trial.failed_start else trial.violation
         if found and self.case.violation and found.name == self.case.violation.name:
             steps = found.line - 1 if found.line else len(candidate)
             self.failed[candidate] = self.failed[self.shrinker.note(candidate, steps)] = trial

@@ -12,6 +12,7 @@ import time
 import checks
 import installed
 import journal
+import labs
 import texts
 import timeline
 import timeline_excerpt
@@ -20,6 +21,7 @@ from grader_addresses import SPAWNING
 from master_constants import DISOBEYED, HERE
 from master_waits import now
 from texts import shown, shown_pair
+from wrong_replies import violates_safety
 
 # How master.py begins a line that reports an error. The next line has a hint.
 ERROR_PREFIXES = (b"Invalid command: ", b"Invalid pid: ", b"Invalid port: ", b"Invalid count: ", b"Invalid Response: ",
@@ -36,13 +38,16 @@ class Case(object):
         self.name, self.folder, self.kept, self.options = name, folder, kept, options
         self.label = texts.label(name)
         self.restored = False   # its verdict is that of an earlier run of the grader
+        self.meter = None       # measures the run that is under way
         self.reset()
 
     def reset(self):
         self.faults = []
         self.violation = None   # of a checked script
         self.failed_start = False
-        self.stalled = False    # the machine stood still during the run
+        self.is_conclusive = False      # no delay can explain its faults
+        self.unmarked = None    # why it has no verdict
+        self.is_starved = False     # the reason is a lack of CPU time
         self.note = None
         self.stderr = []        # standard error, if something was wrong
         self.timeline = []      # an excerpt of the timeline, if something was wrong
@@ -60,6 +65,16 @@ class Case(object):
 
     def conclude(self):
         """Notes that the verdict is final, for --fail-fast and --resume, which only submissions have."""
+
+    def may_be_late(self):      # type: () -> bool
+        """Whether the run has failed in a way that a lack of CPU time could explain."""
+        return bool(self.faults or self.unmarked) and not self.is_conclusive
+
+    def withhold_verdict(self, reason):     # type: (str) -> None
+        if not self.unmarked:
+            self.reset()
+            self.is_starved = True
+            self.unmarked = "not judged: " + reason
 
     def is_checked(self):
         return checks.named_lab(self.read(".input") or b"") in checks.LABS
@@ -117,6 +132,9 @@ class Case(object):
                 master = self.spawn(host, records, stdin=source, stdout=out, stderr=err)
                 pause = 0.002
                 while master.poll() is None:
+                    if self.meter and not self.meter.has_begun:
+                        self.meter.root = master.pid
+                        self.meter.has_begun = os.fstat(records.fileno()).st_size > 0
                     if stopping.is_set() or now() > until:
                         self.end(master)
                         self.faults.append(installed.reworded("master.py did not finish and was terminated"))
@@ -135,6 +153,8 @@ class Case(object):
     def spawn(self, host, records, **streams):
         """Starts master.py, which writes its journal to the file `records`."""
         command, environment = self.command(), self.environment(host)
+        for stream in streams.values():     # under Python 2, every master would hold the files of all other cases
+            fcntl.fcntl(stream, fcntl.F_SETFD, fcntl.FD_CLOEXEC)
         with SPAWNING, open(self.timeline_path(), "wb") as events:
             inherited = []
             try:
@@ -161,7 +181,7 @@ class Case(object):
         expected = self.read(".output")
         self.violation = told.violation
         self.failed_start = told.failed_start
-        self.stalled = told.stalled
+        self.is_conclusive |= told.is_unsafe
         if told.violation:
             self.faults.append(u"violates %s: %s" % (told.violation.name, told.violation.detail))
             err = re.sub(b"(?m)^(line [0-9]+|the script) violates .*", b"", err)
@@ -176,6 +196,10 @@ class Case(object):
             self.faults.extend(difference(texts.lines(expected), texts.lines(out), "expected", "printed"))
             if self.options.strict and not self.faults and out.strip().splitlines() != expected.strip().splitlines():
                 self.faults.append("the blanks at the ends of lines differ")
+        if self.faults and not self.is_checked():
+            script = self.read(".input")
+            lab = "ovid" if self.configuration() else self.options.lab or (labs.lab_of(script) or labs.Master).name
+            self.is_conclusive |= expected is None or violates_safety(lab, script, expected, out)
         errors = self.read(".errors")
         if errors is not None:
             reported = [line.rstrip() for line in told.errors if line.startswith(ERROR_PREFIXES)]

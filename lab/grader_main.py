@@ -3,6 +3,7 @@ import os
 import subprocess
 import sys
 
+import capacity
 import texts
 from grader_case import Case
 from grader_jobs import catch_signals
@@ -20,7 +21,7 @@ def grade(names, kept, options):
         cases.extend(Case(name, options.dir, folder, options) for name in names)
 
     def done(case):
-        print_text(u"%s %s" % (case.label, "wrong" if case.faults else "correct"))
+        print_text(u"%s %s" % (case.label, case.unmarked or ("wrong" if case.faults else "correct")))
         show_faults(case.faults, case.stderr, case.timeline)
         if case.note and not case.faults:
             print_text(u"%s: %s" % (case.label, case.note), 2)
@@ -32,10 +33,20 @@ def grade(names, kept, options):
         if 0 < wrong.count(name) < options.repeat:
             print_text(u"%s is flaky: wrong in %d of %d runs" % (texts.label(name), wrong.count(name),
                                                                  options.repeat))
-    if wrong:
+    starved = sum(case.is_starved for case in cases)
+    if wrong or starved:
         say_where(kept)
-    print_text(u"%d passed, %d failed" % (len(cases) - len(wrong), len(wrong)))
-    return 1 if wrong else 0
+    print_text(u"%d passed, %d failed%s" % (len(cases) - len(wrong) - starved, len(wrong),
+                                            ", %d not judged" % starved if starved else ""))
+    return 1 if wrong or starved else 0
+
+
+def limit_jobs(options):
+    most = capacity.cases_within_file_limit()
+    if (options.jobs or 0) > most:
+        print_text(u"grading.py: --jobs %d: the limit on open files allows only %d; `ulimit -n` raises it"
+                   % (options.jobs, most), 2)
+        options.jobs = most
 
 
 def main(argv):
@@ -47,6 +58,7 @@ def main(argv):
             sys.exit("grading.py: standard %s is closed: give it a file, such as /dev/null" % name)
 
     catch_signals()
+    limit_jobs(options)
     build = os.path.join(HERE, "build")
     if not options.no_build and os.path.exists(build) and (options.reference or not options.submission):
         if subprocess.call([build], stdout=sys.stderr) != 0:

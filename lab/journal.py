@@ -13,7 +13,7 @@ ERROR = b"error"        # one line of an error message
 FAILURE = b"failure"    # why the master itself could not do its work
 STATUS = b"status"      # the script is over, with this exit status
 NO_START = b"no-start"      # a server has ended, or taken no connection, when it was started
-STALLED = b"stalled"        # the machine has kept the master from running
+UNSAFE = b"unsafe"          # no delay can explain the violation
 BYPASS = b"bypass"          # of a probe: why proxies cannot serve the servers, or nothing if they can
 VIOLATION = b"violation"    # `LINE PROPERTY DETAIL` of a checked script; line 0 is its end
 
@@ -50,7 +50,7 @@ class Journal(object):
         self.started = any(kind == STARTED for kind, _ in records)
         self.errors = [text for kind, text in records if kind == ERROR]
         self.failures = [text for kind, text in records if kind == FAILURE]
-        self.stalled = any(kind == STALLED for kind, _ in records)
+        self.is_unsafe = any(kind == UNSAFE for kind, _ in records)
         self.failed_start = any(kind == NO_START for kind, _ in records)
         self.violation = next((Violated(text) for kind, text in records if kind == VIOLATION), None)
         self.bypass = next((text for kind, text in records if kind == BYPASS), None)

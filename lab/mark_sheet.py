@@ -5,7 +5,7 @@ import sys
 
 import reports
 from grader_output import make_folder
-from stalls import now
+from master_waits import now
 
 MYPY = False
 if MYPY:

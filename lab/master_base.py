@@ -16,7 +16,6 @@ import address_book
 import installed
 import journal
 import process_tree
-import stalls
 import texts
 import timeline
 from master_commands import COMMANDS, FAULTS, REQUESTS, number, parse
@@ -62,7 +61,6 @@ class Master(object):
         self.servers = {}
         self.lost = set()       # ids of servers that have ended by themselves, and were not started again
         self.delivered_at = 0   # when the last broadcast of others' servers must have arrived
-        self.watchdog = None
         self.relays = None      # they carry the servers' links, if those can be cut
         self.book = address_book.AddressBook(self.host, self.base_port(), options.ports, options.id_limit)
         self.strangers = []     # connections that stay open
@@ -149,8 +147,6 @@ class Master(object):
                 self.signals.ignore()
             except Signalled as signalled:  # then it was not raised above
                 forced, self.status = True, 128 + signalled.number
-            if self.watchdog and self.watchdog.close():
-                self.journal.record(journal.STALLED)
             self.stop(forced)
             self.end_threads()
         self.debug(b"Goodbye :)")
@@ -220,8 +216,6 @@ class Master(object):
     def execute_all(self, lines):
         if self.options.cuts:
             self.make_relays()
-        if self.journal.descriptor >= 0:
-            self.watchdog = stalls.Watchdog()   # only now, since new namespaces need a single thread
         self.prepare()
         for at, line in enumerate(lines(self), 1):
             self.at = 0 if self.interactive else at

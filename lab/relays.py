@@ -20,8 +20,8 @@ import socket_table
 import streams
 import strikes
 import tripwire
+from master_waits import now
 from socket_table import TCP, UDP
-from stalls import now
 
 MYPY = False
 if MYPY:

@@ -1,47 +1,41 @@
-"""Runs the grader's cases side by side. Python 2.7 and 3."""
+"""Runs the grader's cases side by side, and repeats those that fail while starved of CPU time. Python 2.7 and 3."""
+import itertools
 import threading
 
+import capacity
 import generated
-import pacing
 from grader_addresses import Addresses
 from grader_case import Case
 from grader_jobs import run_all
 from grader_output import print_text
+from pacing import Pacer, Turn
 
 MYPY = False
 if MYPY:
     from argparse import Namespace
     from typing import Callable
 
+    from starvation import Meter
+
+RUNS = 3    # of a starved case; one more follows if the grader's other cases may have starved the last
+
 
 def run_cases(cases, options, done):
     # type: (list[Case], Namespace, Callable[[Case], None]) -> None
     """Runs all cases, `options.jobs` at a time or else as the machine allows. Calls `done` in their order."""
     addresses = Addresses(options.base_port)
-    most = pacing.capacity() if options.namespaces else 1
-    pacer = pacing.Pacer(most)
+    most = capacity.idle_cases() if options.namespaces else 1
+    jobs = options.jobs or most
+    pacer = Pacer(most, jobs)
     counterexamples = generated.Counterexamples(pacer, addresses)
-
-    def attempt(case, stopping, alone=False):   # type: (Case, threading.Event, bool) -> bool
-        """Runs a case once. Returns whether a failure may be the machine's fault."""
-        case.reset()
-        if options.jobs or not case.starts_servers():
-            case.attempt(addresses, stopping)
-            return bool(case.stalled)
-        with pacer.turn(stopping, alone) as turn:
-            if not stopping.is_set():
-                case.attempt(addresses, stopping)
-        return turn.was_crowded or bool(case.stalled)
 
     def run(case, stopping):    # type: (Case, threading.Event) -> None
         if case.restored:
             return
-        is_doubtful = attempt(case, stopping)
-        # Our own servers get no second chance in the written cases, which are their tests.
-        for alone in (False, True) if options.submission or options.seeds else ():
-            if case.faults and is_doubtful and not stopping.is_set():
-                print_text("grading.py: the machine was overloaded, so %s runs again" % case.label, 2)
-                is_doubtful = attempt(case, stopping, alone)
+        if case.starts_servers():
+            run_until_judged(case, lambda turn: pacer.attempt(case, turn, addresses, stopping), stopping)
+        else:
+            case.attempt(addresses, stopping)
         if stopping.is_set():
             return
         case.conclude()
@@ -50,4 +44,23 @@ def run_cases(cases, options, done):
             case.conclude()     # now with its counterexample
 
     with pacer:
-        run_all(cases, options.jobs or most, run, done)
+        run_all(cases, jobs, run, done)
+
+
+def run_until_judged(case, attempt, stopping):      # type: (Case, Callable[[Turn], Meter], threading.Event) -> None
+    """Repeats a case while starvation can explain its failure. Only load from outside the grader leaves it
+    without a verdict, so no submission can excuse itself, or cost another one its mark."""
+    turn = Turn(paced=not case.options.jobs)
+    for runs in itertools.count(1):
+        meter = attempt(turn)
+        if stopping.is_set() or not (case.may_be_late() and meter.is_starved()):
+            return
+        blames_machine = turn.alone or meter.is_starved_from_outside()
+        if meter.spins() and turn.alone:
+            return
+        reason = "its servers waited %.1f s for a CPU" % meter.delay.value
+        if runs >= RUNS and blames_machine and not meter.spins():
+            case.withhold_verdict("the machine was overloaded in %d runs, and in the last %s" % (runs, reason))
+            return
+        print_text(u"grading.py: the machine was overloaded, so %s runs again: %s" % (case.label, reason), 2)
+        turn = Turn(alone=meter.spins() or runs >= RUNS - 1 and not blames_machine)

@@ -14,7 +14,7 @@ import struct
 import mirrors
 import namespaces
 import strikes
-from stalls import now
+from master_waits import now
 
 BUFFER_BYTES = 1 << 16  # how many bytes a relay buffers in each direction
 ESTABLISHING = 2    # TCP_SYN_SENT in the system header tcp_states.h

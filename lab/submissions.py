@@ -16,11 +16,11 @@ import sys
 import tempfile
 import threading
 
+import capacity
 import generated
 import handed_in
 import homes
 import labs
-import pacing
 import replay_command
 import runner
 import sandbox
@@ -203,7 +203,6 @@ class SubmissionCase(Case):
         self.is_alone = True    # without namespaces: no other run of the submission overlaps this one
         self.work = self.home = None    # without namespaces: its own copies, while it runs
         self.skipped = False
-        self.unmarked = None    # why it could not be run
         self.seconds = 0.0
         self.copied = None      # the copy of its configuration
         self.is_trial = False   # it runs for shrinking
@@ -319,6 +318,7 @@ class SubmissionCase(Case):
         if failure:
             raise NotRun(failure)
         if status == sandbox.EXCEEDED:
+            self.is_conclusive = True
             said = re.findall(raw(re.escape(sandbox.NAME)) + b": killed: .*", err)
             self.faults.append(shown(said[-1]) if said else u"the case used too much memory or too many processes")
         elif status > 128 and told.status is not None:
@@ -356,7 +356,10 @@ class Result(object):
         self.name, self.submission = runs[0].label, runs[0].submission
         taken = [run for run in runs if not run.skipped and not run.unmarked]
         self.runs, self.right = len(taken), sum(not run.faults for run in taken)
-        self.unmarked = next((run.unmarked for run in runs if run.unmarked), None)
+        # One wrong run costs the points, whatever a starved one would have shown.
+        open_runs = [run for run in runs if run.unmarked and not (run.is_starved and self.right < self.runs)]
+        self.unmarked = open_runs[0].unmarked if open_runs else None
+        self.is_starved = bool(open_runs) and open_runs[0].is_starved
         self.verdict = ("not run" if not taken or self.unmarked else "correct" if self.right == self.runs else
                         "flaky" if self.right else "wrong")
         self.of = points
@@ -370,6 +373,8 @@ class Result(object):
         self.failed_start = bool(wrong) and wrong[0].failed_start
 
     def line(self):
+        if self.is_starved:
+            return "%s %s" % (self.name, self.unmarked)
         more = ": " + self.unmarked if self.unmarked else ""
         if self.verdict == "flaky":
             more = ": correct in %d of %d runs" % (self.right, self.runs)
@@ -472,7 +477,7 @@ def mark(cases, kept, options):
     try:
         for submission in submissions:
             submission.hidden = hidden
-        run_all([each for each in submissions if each in unfinished], options.jobs or min(BUILDS, pacing.cores()),
+        run_all([each for each in submissions if each in unfinished], options.jobs or min(BUILDS, capacity.cores()),
                 lambda submission, _: submission.prepare(scratch))
         run_cases(planned, points, options, sheet)
     except (SystemExit, EnvironmentError):
@@ -487,15 +492,22 @@ def mark(cases, kept, options):
     own = [result for result in results if not result.submission.is_reference]
     right = sum(result.verdict == "correct" for result in own)
     unmarked = sum(result.points is None for result in own)
-    reference_failed = sum(result.verdict != "correct" for result in results if result.submission.is_reference)
+    starved = sum(result.is_starved for result in own)
+    reference = [result for result in results if result.submission.is_reference]
+    reference_starved = sum(result.is_starved for result in reference)
+    reference_failed = sum(result.verdict != "correct" for result in reference) - reference_starved
     line = u"%d passed, %d failed" % (right, len(own) - right - unmarked)
-    if unmarked:
-        line += u", %d could not be run" % unmarked
+    if unmarked > starved:
+        line += u", %d could not be run" % (unmarked - starved)
+    if starved:
+        line += u", %d not judged" % starved
+    if reference_starved:
+        line += u"; the reference was not judged in %d of %d" % (reference_starved, len(cases))
     if reference_failed:
         line += u"; the reference failed %d of %d" % (reference_failed, len(cases))
     say_where(kept)
     print_text(line)
-    return 0 if right == len(own) and not reference_failed else 1
+    return 0 if right == len(own) and not (reference_failed or reference_starved) else 1
 
 
 def check_namespaces(options):    # type: (object) -> None

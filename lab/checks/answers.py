@@ -32,7 +32,8 @@ class Answers(object):
             self.open[question] -= 1
         if not is_due and self.surplus is None:
             self.surplus = Violation(CONFORMANCE, "server %d sends %s unasked: expected one answer to each `%s`"
-                                     % (server, quoted(line.decode("utf-8", "replace")), question.decode("ascii")))
+                                     % (server, quoted(line.decode("utf-8", "replace")), question.decode("ascii")),
+                                     is_safety=question != b"snapshot")
 
     def check(self):    # type: () -> None
         if self.surplus is not None:

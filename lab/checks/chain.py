@@ -4,7 +4,10 @@ Updates come one at a time, so the script alone says what the history is. Only a
 *in doubt*: it counts if a reply shows it before the script goes on, and is lost otherwise.
 
 Replicas may take silence for a crash. A link is therefore held only during one update and one further step.
+For the same reason, a delay can split the chain, which explains lost updates and stale reads.
 """
+import re
+
 from checks import model
 from checks.model import Checker, Step, Violation, direction_of, quoted
 
@@ -49,6 +52,7 @@ class ChainChecker(Checker):
     def __init__(self):     # type: () -> None
         Checker.__init__(self)
         self.history = []       # type: list[Step]
+        self.requested = []     # type: list[Step]  # also the updates that were lost
         self.update = Update(self.previous, [])     # the last one
         self.visible = 0        # how many updates have taken effect, as `ack` and `get` have shown
         # The lengths of the speculative and the stable history in each replica's last snapshot.
@@ -142,6 +146,7 @@ class ChainChecker(Checker):
     def begin_update(self, step):   # type: (Step) -> None
         deaths = self.deaths()
         self.history.append(step)
+        self.requested.append(step)
         self.update = Update(step, self.chain())
         self.update.is_under_fault = bool(self.doomed or self.holds)
         self.update.is_in_doubt = reach(deaths) < len(deaths)
@@ -173,7 +178,7 @@ class ChainChecker(Checker):
         update = self.update
         if outcome != "commit":
             raise Violation(model.CONFORMANCE, "replica %d has sent %s, not `ack commit`"
-                            % (server, quoted("ack " + outcome)))
+                            % (server, quoted("ack " + outcome)), is_safety=True)
         if server not in update.chain or server in update.acknowledgers:
             raise Violation(model.CONFORMANCE, "replica %d has sent `ack commit`, but no update awaits it" % server)
         claim = "replica %d has acknowledged %s" % (server, quoted(update.step.line))
@@ -210,8 +215,10 @@ class ChainChecker(Checker):
         possible = urls(self.history, song)[self.visible:]
         right = possible[-2:] if self.update.is_in_doubt else possible[-1:]
         if url not in right:
+            is_invented = url not in urls(self.requested, song)
             raise Violation(LINEARIZABLE, "the tail, replica %d, has %s for %s, not %s"
-                            % (min(self.up), quoted(url), song, quoted(right[-1])), GRACE if url in possible else 0)
+                            % (min(self.up), quoted(url), song, quoted(right[-1])), GRACE if url in possible else 0,
+                            is_safety=is_invented or self.has_no_peers() and url not in possible)
         self.visible += possible.index(url)
         if url != right[0]:
             self.update.is_in_doubt = False
@@ -221,21 +228,30 @@ class ChainChecker(Checker):
         prefixes = [formatted(self.history[:length]) for length in range(len(self.history) + 1)]
         found = [prefix for prefix in prefixes if reply.startswith(prefix)]
         if not found:
-            raise Violation(PROPAGATION, "the speculative history of replica %d %s" % (server, self.difference(reply)))
+            raise Violation(PROPAGATION, "the speculative history of replica %d %s" % (server, self.difference(reply)),
+                            is_safety=self.is_corrupt(reply))
         rest = reply[len(found[-1]):]
         if rest not in prefixes:
-            raise Violation(PROGRESS, "the stable history of replica %d %s" % (server, self.difference(rest)))
+            raise Violation(PROGRESS, "the stable history of replica %d %s" % (server, self.difference(rest)),
+                            is_safety=self.is_corrupt(reply))
         lengths = (prefixes.index(found[-1]), prefixes.index(rest))
         for name, length, earlier in zip(("speculative", "stable"), lengths, self.shown.get(server, lengths)):
             if length < earlier:
                 raise Violation(PROPAGATION, "the %s history of replica %d has lost %s"
-                                % (name, server, self.entry(length)))
+                                % (name, server, self.entry(length)), is_safety=self.has_no_peers())
         if rest == prefixes[-1] and self.is_held_back():
             raise Violation(PROPAGATION, "the stable history of replica %d has %s, which has not reached the tail"
                             % (server, self.entry(len(self.history) - 1)))
         self.shown[server] = lengths
         if len(self.history) in lengths:
             self.update.is_in_doubt = False
+
+    def is_corrupt(self, reply):    # type: (str) -> bool
+        """Whether a snapshot is malformed, or a history has an update more often than it was requested."""
+        histories = re.match(r"<((?:<[^<>]*>)*)><((?:<[^<>]*>)*)>\Z", reply)
+        requested = formatted(self.requested)
+        return not histories or any(history.count(entry) > requested.count(entry)
+                                    for history in histories.groups() for entry in re.findall("<[^<>]*>", history))
 
     def entry(self, index):     # type: (int) -> str
         return "update %d, %s" % (index + 1, quoted(self.history[index].line))

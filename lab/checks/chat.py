@@ -176,7 +176,7 @@ class ChatChecker(Checker):
     def check_view(self, server, listed):   # type: (int, list[str]) -> None
         if listed != [str(each) for each in range(self.size) if str(each) in listed]:
             raise Violation(REPLIES, "server %d lists %s: expected ids of the grid, ascending, each once, and with"
-                            " only a comma between" % (server, quoted(",".join(listed))))
+                            " only a comma between" % (server, quoted(",".join(listed))), is_safety=True)
         late = []
         for peer in range(self.size):
             deadline = self.views.get((server, peer, self.state(server, peer)))
@@ -212,14 +212,14 @@ class ChatChecker(Checker):
             text = ",".join(parts[at:end])
             if not same or text != same[0].text:
                 raise Violation(NO_CREATION, "server %d has %s, a text of %d characters, which nobody broadcast"
-                                % (server, quoted(text), len(text)))
+                                % (server, quoted(text), len(text)), is_safety=True)
             if self.lives[server] not in same[0].audience:
                 raise Violation(EMPTY_START, "server %d has %s, which is older than its start"
-                                % (server, same[0].name()))
+                                % (server, same[0].name()), is_safety=same[0].sender == server)
             unseen = [sent for sent in same if sent not in log]
             if not unseen:
                 raise Violation(NO_DUPLICATION, "server %d has %s %d times: expected %d"
-                                % (server, same[0].name(), parts.count(parts[at]), len(same)))
+                                % (server, same[0].name(), parts.count(parts[at]), len(same)), is_safety=True)
             log.append(unseen[0])
             at = end
         return log
@@ -231,7 +231,7 @@ class ChatChecker(Checker):
         for place, sent in enumerate(self.logs.get(life, [])):
             if log[place:place + 1] != [sent]:
                 raise Violation(REPLIES, "entry %d in the log of server %d was %s, and no longer is"
-                                % (place + 1, server, quoted(sent.text)))
+                                % (place + 1, server, quoted(sent.text)), is_safety=True)
         self.logs[life] = log
         for sent in self.owed(server):
             lack = Violation(OWN_MESSAGES if sent.life == life else VALIDITY,
@@ -244,7 +244,8 @@ class ChatChecker(Checker):
             before = latest.get(sent.sender, sent)
             if before.number > sent.number:
                 raise Violation(FIFO if before.life == sent.life else INCARNATION_ORDER,
-                                "server %d has %s before the earlier %s" % (server, before.name(), quoted(sent.text)))
+                                "server %d has %s before the earlier %s" % (server, before.name(), quoted(sent.text)),
+                                is_safety=True)
             latest[sent.sender] = sent
 
     def check_gaps(self, server, log):      # type: (int, set[Broadcast]) -> None
@@ -260,4 +261,4 @@ class ChatChecker(Checker):
             elif session in lacking:
                 earlier = lacking[session]
                 raise Violation(FIFO if earlier.must_arrive else PREFIX, "server %d has %s, but not the earlier %s"
-                                % (server, sent.name(), quoted(earlier.text)))
+                                % (server, sent.name(), quoted(earlier.text)), is_safety=sent.life == life)

@@ -5,6 +5,8 @@ shows one, and a script names no role while solutions may differ on who has it.
 
 A server with a crash point or a `kill after` is a *victim* of the next transaction. It is down afterwards,
 since the master kills it if it still runs. So who is up never depends on a solution's messages.
+
+The protocol assumes timely failure detection, so a delay can explain most violations, even of agreement.
 """
 from checks import model
 from checks.model import Checker, Step, Violation, quoted
@@ -45,6 +47,7 @@ class Transaction(object):
         self.command = "`%s %s`" % (step.verb, quoted(step.text).strip('"'))
         self.urls = {"abort": old_urls, "commit": {step.words[1] if step.verb == "add" else NONE}}
         self.was_held = False   # it came after a total failure, before the last server to fail was back
+        self.objectors = set()  # type: set[int]  # the servers that vote NO
         self.expect(outcomes)
 
     def expect(self, outcomes):     # type: (Expected) -> None
@@ -176,6 +179,7 @@ class CommitChecker(Checker):
     def begin(self, step):      # type: (Step) -> None
         transaction = Transaction(step, self.expected(step.words[0]).values, self.outcomes(step))
         transaction.was_held = self.holds_add = bool(self.last_to_fail)
+        transaction.objectors = self.objectors(step)
         self.history.append(transaction)
         self.owes_ack = self.announced
         self.reached = {server: point for server, point in self.armed.items() if self.reaches(step, point)}
@@ -254,7 +258,7 @@ class CommitChecker(Checker):
     def announce(self, server, named):      # type: (int, int) -> None
         claim = "server %d says `coordinator %d`" % (server, named)
         if named != server:
-            raise Violation(model.CONFORMANCE, claim + ", but a server announces only itself")
+            raise Violation(model.CONFORMANCE, claim + ", but a server announces only itself", is_safety=True)
         if server in self.up and self.coordinator not in (server, None):
             raise Violation(model.CONFORMANCE, "%s, but it is the turn of server %s" % (claim, self.coordinator))
         if server in self.up:   # a victim's last words may be read after those of its successor
@@ -271,7 +275,8 @@ class CommitChecker(Checker):
         if self.last_to_fail.isdisjoint(self.up) and self.holds_add and "commit" in transaction.outcomes.values:
             raise Violation(LAST_TO_FAIL, claim + " after a total failure, before the last server to fail is back")
         if outcome not in transaction.outcomes.values:
-            raise Violation(transaction.outcomes.name, "%s, but %s" % (claim, transaction.result.reason))
+            raise Violation(transaction.outcomes.name, "%s, but %s" % (claim, transaction.result.reason),
+                            is_safety=outcome == "commit" and server in transaction.objectors)
         transaction.expect(Expected({outcome}, ACKNOWLEDGED, claim))
         self.owes_ack = None
 
@@ -286,11 +291,13 @@ class CommitChecker(Checker):
             is_behind = url in self.urls_since(song, self.shown[server].get(song, 0))
             expected = self.expected(song, ended if is_behind else None)
             is_new = server in self.newcomers
+            is_invented = url != NONE and not any(url in each.urls["commit"] for each in self.history
+                                                  if each.song == song)
             raise Violation(DURABILITY if is_new and is_behind else expected.name,
                             "server %d has %s for %s%s, not %s: %s" % (
                                 server, quoted(url), song, " after its start" if is_new else "",
                                 either({quoted(each) for each in possible}), expected.reason),
-                            GRACE if is_behind else 0.0)
+                            GRACE if is_behind else 0.0, is_safety=is_invented or self.has_no_peers() and not is_behind)
         self.shown[server][song] = ended
         if len(self.expected(song).values) > 1:
             latest = max(at for at, each in enumerate(self.history) if each.song == song)

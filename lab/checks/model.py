@@ -10,13 +10,18 @@ REPAIRS = {"resume": "pause", "heal": "cut", "release": "hold"}
 
 
 class Violation(Exception):
-    """A broken property. With `grace`, a server is merely late so far, and has so many more seconds."""
+    """A broken property. With `grace`, a server is merely late so far, and has so many more seconds.
 
-    def __init__(self, name, detail, grace=0.0):    # type: (str, str, float) -> None
+    `is_safety` says that no delay can explain it, not even one that makes servers suspect each other. It then
+    counts on an overloaded machine too.
+    """
+
+    def __init__(self, name, detail, grace=0.0, is_safety=False):   # type: (str, str, float, bool) -> None
         Exception.__init__(self, name, detail)
         self.name = name
         self.detail = detail
         self.grace = grace
+        self.is_safety = is_safety
 
 
 class Step(object):
@@ -118,6 +123,10 @@ class Checker(object):
         self.paused.discard(server)
         self.doomed.discard(server)
         self.armed.pop(server, None)
+
+    def has_no_peers(self):     # type: () -> bool
+        """Whether only one server has ever run, so that none can have been suspected wrongly."""
+        return len(set(self.starts)) == 1
 
     def awake(self):    # type: () -> set[int]
         return self.up - self.paused

@@ -109,39 +109,41 @@ class PaxosChecker(Checker):
         """Judges what follows `ack` in a server's line."""
         if not re.match(r"[0-9]+\s+[0-9]{1,20}\s*\Z", text):
             raise Violation(model.CONFORMANCE, "server %d replies %s: expected `ack ID SLOT`, with two numbers"
-                            % (server, quoted("ack " + text)))
+                            % (server, quoted("ack " + text)), is_safety=True)
         number = text.split()[0]
         slot = int(text.split()[1])
         claim = "server %d acknowledges message %s" % (server, number)
         message = self.messages.get(number)
         if message is None:
-            raise Violation(VALIDITY, claim + ", which nobody sent")
+            raise Violation(VALIDITY, claim + ", which nobody sent", is_safety=True)
         self.check_quorum(message, ACKNOWLEDGED, claim)
         first, candidates = self.decisions.setdefault(slot, (number, set(self.messages)))
         if number not in candidates:
             raise Violation(AGREEMENT, "%s in slot %d, in which message %s was acknowledged before that was sent:"
-                            " a slot is decided once" % (claim, slot, first))
+                            " a slot is decided once" % (claim, slot, first), is_safety=True)
         message.slots.add(slot)
         message.is_undisturbed |= message.era == self.era and not self.dying()
 
     def check_quorum(self, message, name, claim):   # type: (Message, str, str) -> None
         if 2 * len(message.witnesses) <= self.size:
             raise Violation(name, "%s, which has reached at most %d of %d servers: a decision needs a majority"
-                            % (claim, len(message.witnesses), self.size))
+                            % (claim, len(message.witnesses), self.size), is_safety=True)
 
     def observe(self, step, replies):   # type: (Step, list[str]) -> None
         server = step.server
         if replies[0].rstrip("\r") == "chatLog":
-            raise Violation(model.CONFORMANCE, "server %d replies `chatLog`: expected a blank after it" % server)
+            raise Violation(model.CONFORMANCE, "server %d replies `chatLog`: expected a blank after it" % server,
+                            is_safety=True)
         log = entries(replies[0])
         for word in log:
             self.check_entry(server, log, word)
         for word in lacking(log, self.logs.get(self.life(server), [])):
-            raise Violation(AGREEMENT, "server %d had %s in its log, and no longer has" % (server, quoted(word)))
+            raise Violation(AGREEMENT, "server %d had %s in its log, and no longer has" % (server, quoted(word)),
+                            is_safety=True)
         for place, (here, there) in enumerate(zip(log, self.longest), 1):
             if here != there:
                 raise Violation(AGREEMENT, "server %d has %s as entry %d, where server %d has shown %s"
-                                % (server, quoted(here), place, self.shown_by, quoted(there)))
+                                % (server, quoted(here), place, self.shown_by, quoted(there)), is_safety=True)
         self.logs[self.life(server)] = log
         if len(log) > len(self.longest):
             self.longest = log
@@ -157,14 +159,15 @@ class PaxosChecker(Checker):
         claim = "server %d has %s" % (server, quoted(word))
         sent = self.with_word(word)
         if not sent:
-            raise Violation(VALIDITY, claim + ", which nobody sent")
+            raise Violation(VALIDITY, claim + ", which nobody sent", is_safety=True)
         if log.count(word) > len(sent):
             raise Violation(ORDER, "%s %d times: expected once for each id, so %d"
-                            % (claim, log.count(word), len(sent)))
+                            % (claim, log.count(word), len(sent)), is_safety=True)
         if len(sent) == 1:
             self.check_quorum(sent[0], AGREEMENT, claim)
             for older in lacking(log[:log.index(word)], shared(sent[0].after, log)):
-                raise Violation(ORDER, "%s before %s, which was in a log before that was sent" % (claim, quoted(older)))
+                raise Violation(ORDER, "%s before %s, which was in a log before that was sent" % (claim, quoted(older)),
+                                is_safety=True)
 
     def check_slots(self, server, log):     # type: (int, list[str]) -> None
         """The grace is for an acknowledgement of an earlier slot, which may be on its way."""

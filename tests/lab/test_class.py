@@ -9,7 +9,6 @@ import unittest
 
 from bench import Bench, LAB
 
-import pacing
 import solutions
 from test_submissions import needs_sandbox
 
@@ -127,10 +126,6 @@ class Class(Bench):
         for more, row in (([], b"1/1  1 of 1"), (["--case", "ours"], b"0/1  0 of 0"), (["--all-cases"], b"1 of 2")):
             self.assertIn(row, self.grade(given + more)[1])
 
-    def test_a_failure_while_the_master_stood_still_runs_again(self):
-        status, said = self.grade(self.hand_in("ann", "kill -STOP $PPID; sleep 0.8; kill -CONT $PPID; exit 1"))
-        self.assertEqual((status, said.count(b"runs again")), (1, 2), said)
-
     def test_a_checked_script_is_judged_by_its_replies_alone(self):
         given = self.hand_in("ann")
         self.write("class/ann/stopall", "#!/no/such/shell\n", 0o755)
@@ -175,30 +170,3 @@ class Class(Bench):
             status, _, err = self.run_tool("grading.py", given.split())
             self.assertEqual(status, 2)
             self.assertIn(said, err)
-
-
-class Pacing(unittest.TestCase):
-    def admitted(self, queue, turns=None):
-        """Returns the turns that run after a while on two cores, if so many cases make a run queue of `queue`."""
-        admission = pacing.Admission(40, 2)
-        admission.waiting = turns or [pacing.Turn(False) for _ in range(100)]
-        for _ in range(200):
-            admission.tick(queue(len(admission.running)))
-        return admission.running
-
-    def test_idle_cases_fill_the_machine_whatever_else_runs(self):
-        for background in (0, 4):
-            running = self.admitted(lambda _: background)
-            self.assertEqual([turn.was_crowded for turn in running], [False] * 40)
-
-    def test_servers_that_spin_keep_others_waiting(self):
-        self.assertLessEqual(len(self.admitted(lambda cases: 3 * cases)), 4)
-
-    def test_those_beside_a_late_overload_are_told(self):
-        running = self.admitted(lambda cases: 50 if cases > 10 else 0)
-        self.assertEqual([turn.was_crowded for turn in running], [True] * 11)
-
-    def test_a_turn_alone_waits_for_others_and_is_not_overtaken(self):
-        for kinds in ([True, False], [False, True, False]):
-            turns = [pacing.Turn(alone) for alone in kinds]
-            self.assertEqual(self.admitted(lambda _: 0, list(turns)), turns[:1])

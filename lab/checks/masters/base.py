@@ -195,6 +195,8 @@ class Checked(Master):
         self.status = max(self.status, 1)
         detail = texts.label(encoded(violation.detail))
         self.journal.record(journal.VIOLATION, "%d %s %s" % (self.at, violation.name, detail))
+        if violation.is_safety:
+            self.journal.record(journal.UNSAFE)
         place = "line %d" % self.at if self.at else "the script"
         self.print_stderr("%s violates %s: %s" % (place, violation.name, detail))
 

@@ -37,7 +37,7 @@ class CheckedCommit(Checked, Commit):
             return
         if not REPLY.match(" ".join(words)):
             raise Violation(CONFORMANCE, "server %d says %s: expected `ack commit`, `ack abort`, `coordinator ID` or"
-                            " `resp URL`" % (server.pid, quoted(decoded(line))))
+                            " `resp URL`" % (server.pid, quoted(decoded(line))), is_safety=True)
         if words[0] == "ack":
             self.commit.acknowledge(server.pid, words[1])
         elif words[0] == "coordinator":
