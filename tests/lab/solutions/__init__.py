@@ -218,6 +218,25 @@ BUGS = {
             ("self.attempt.ballot == ballot == promised", "ballot == promised"),
             ("slot, ballot, attempt.value)", "slot, attempt.ballot, attempt.value)"),
         ],
+        # The file lacks the last ballot, so a restarted leader uses it again for another value.
+        "ballot_reused_after_restart": [("self.accepted, self.ballot])", "self.accepted, 0])")],
+        # An acceptance names its request by a counter, which begins again at a restart.
+        "answers_to_an_earlier_life": [
+            ("self.n = n", "self.n = n\n        self.asked = 0"),
+            ('self.broadcast("crashP2a"', 'self.asked += 1\n            self.broadcast("crashP2a"'),
+            ("slot, ballot, attempt.value)", "slot, ballot, attempt.value, self.asked)"),
+            ("sender, slot, ballot, value):", "sender, slot, ballot, value, asked):"),
+            ('"p2b", slot, ballot, self.promised[slot]', '"p2b", slot, ballot, self.promised[slot], asked'),
+            ("sender, slot, ballot, promised):", """sender, slot, ballot, promised, asked):
+        if self.attempt and asked == self.asked and ballot == promised and len(self.attempt.promises) == self.majority:
+            ballot = promised = self.attempt.ballot"""),
+        ],
+        # A promise reaches the file only with the next accepted value or decision.
+        "promise_stored_late": [("ballot):\n            self.store()", "ballot):\n            pass")],
+        # An acceptance of an earlier ballot counts for the current one.
+        "stale_accepts_counted": [("sender, slot, ballot, promised):", """sender, slot, ballot, promised):
+        if self.attempt and ballot == promised and len(self.attempt.promises) == self.majority:
+            ballot = promised = self.attempt.ballot""")],
     },
     "chain": {
         # The head never tells the master that an update is stable.
@@ -370,6 +389,41 @@ BUGS = {
                                     'up=up, open=None, committable=False)\n        self.log["history"] = history')],
     },
 }
+
+# Ways to store state that fail only if a kill strikes during a write. Each replaces `save`, and perhaps `load`.
+FILE_BUGS = {
+    # The only copy is emptied, and then written.
+    "file_overwritten": """
+def save(pid, state):
+    with open(f"state-{pid}", "w") as file:
+        file.write(json.dumps(state))
+""",
+    # The old copy is removed before the new one has its name.
+    "file_removed_before_rename": """
+def save(pid, state):
+    with open(f"state-{pid}.new", "w") as file:
+        file.write(json.dumps(state))
+    if os.path.exists(f"state-{pid}"):
+        os.remove(f"state-{pid}")
+    os.rename(f"state-{pid}.new", f"state-{pid}")
+""",
+    # A record takes two writes, and recovery expects whole records.
+    "half_record_not_skipped": """
+def save(pid, state):
+    with open(f"state-{pid}", "ab", buffering=0) as file:
+        file.write(b"state ")
+        file.write(json.dumps(state).encode() + b"\\n")
+
+def load(pid, default):
+    if not os.path.exists(f"state-{pid}"):
+        return default
+    with open(f"state-{pid}") as file:
+        return json.loads(file.readlines()[-1][len("state "):])
+""",
+}
+for _lab in ("commit", "paxos"):
+    BUGS[_lab].update((bug, [("if __name__", "import json, os\n%s\nif __name__" % code)])
+                      for bug, code in FILE_BUGS.items())
 
 
 def read(name):
