@@ -13,12 +13,15 @@ import itertools
 import os
 import signal
 import socket
+import time
 
+import file_tripwire
 import journal
 import process_tree
 import socket_table
 from links import obstacle
 from master_connection import dial
+from master_constants import HERE
 from master_errors import LabError, TimedOut, names
 from master_waits import now, poll, ready
 from socket_table import TCP
@@ -102,12 +105,35 @@ def kill(master, command):
         master.forget(server)
         if master.probes:
             await_views(master, SILENCE_LIMIT, "%d kill" % command.pid)
+    elif command.text == b"writing":
+        kill_writing(master, server, command.n)
     elif master.relays and not obstacle(master):
         with master.signals:
             master.relays.doom(server.pid, command.after, server.address[1], processes(master, server).groups())
     else:
         master.print_stderr("warning: server %d runs until `%d kill`: counting its messages needs --cuts, Linux, and"
                             " namespaces or servers that use LAB_ADDRESSES" % (server.pid, server.pid))
+
+
+def kill_writing(master, server, place):
+    if not file_tripwire.IS_SUPPORTED:
+        master.print_stderr("warning: server %d runs until `%d kill`: watching its files needs Linux and its /proc"
+                            % (server.pid, server.pid))
+        return
+    if server.file_tripwire:
+        server.file_tripwire.close()
+    ours = os.path.join(os.environ.get("CHATROOM_STATE") or os.path.join(HERE, "target", "state"), master.host)
+    server.file_tripwire = file_tripwire.FileTripwire(server.pid, processes(master, server), master.folder() or ours,
+                                                      time.time() - (now() - master.began), place)
+
+
+def arm_file_tripwire(master, server, is_alone):
+    try:
+        with master.signals:
+            server.file_tripwire.arm(is_alone)
+    except EnvironmentError as error:
+        raise not_applied(master, "cannot watch the files of server %d: %s: raise the limits in /proc/sys/fs/inotify"
+                          % (server.pid, error.strerror))
 
 
 def pause(master, command):

@@ -184,7 +184,11 @@ class Master(object):
             self.journal.record(journal.FAILURE, why + self.without_relays)
             self.fail(why, "this needs Linux, and root or unprivileged user namespaces" + self.without_relays)
 
-    def note_request(self):
+    def note_request(self, adds_server=False):
+        for server in self.servers.values():
+            if server.file_tripwire:
+                import faults
+                faults.arm_file_tripwire(self, server, not adds_server and self.running() == [server])
         if self.relays:
             with self.signals:
                 self.relays.note_request()
@@ -248,7 +252,7 @@ class Master(object):
                     import faults
                     faults.check_links(self)
                 if command.verb in REQUESTS:
-                    self.note_request()
+                    self.note_request(adds_server=command.port is not None)
                 if command.verb.encode("ascii") in FAULTS:
                     import faults
                     getattr(faults, command.verb)(self, command)
@@ -351,6 +355,8 @@ class Master(object):
         return server
 
     def forget(self, server):
+        if server.file_tripwire:
+            server.file_tripwire.close()
         server.drop("command")
         server.drop("probe")
         if self.servers.pop(server.pid, None) and server.process.returncode is not None:

@@ -16,6 +16,8 @@ FAULT_COMMANDS = """\
   ID heal ID          undo a cut, with `one-way` only in that direction
   ID kill             kill server ID without warning (SIGKILL); `ID kill after N` does so as it sends
                       its Nth message from the next request on, or else at a later `ID kill`
+  ID kill writing     the same, as it changes one of its files; `ID kill writing N` watches only its
+                      Nth file, in the order of their names
   ID hold ID          keep back what the first server sends to the second; `ID hold ID after N` lets
                       N messages pass first, from the next request on
   ID release ID       end a hold, and deliver what was kept back
@@ -93,6 +95,11 @@ def parse(line, least_port=10000):
 
 
 def parse_strike(pid, verb, fields, wrong):
+    if verb == "kill" and fields[:1] == [b"writing"] and len(fields) <= 2:
+        place = number(fields[1], 1, 10 ** 9) if fields[1:] else None
+        if fields[1:] and place is None:
+            raise LabError(b"Invalid count: " + fields[1], "`writing` takes the number of a file from 1, or nothing")
+        return Command(verb, pid, text=fields[0], n=place, after=1)
     after = 0
     if verb != "release" and fields[-2:-1] == [b"after"]:
         after = number(fields[-1], 1, 10 ** 9)

@@ -59,6 +59,7 @@ class Server(object):
         self.replies = Replies()    # those of the latest `command`, even after it was dropped
         self.armed = False      # a command told it to end at a later moment
         self.doomed = False     # `kill after` may end it at any moment
+        self.file_tripwire = None   # set by `kill writing`
         self.on_send = self.on_line = lambda data: None     # they see the traffic of `command`
         self.observer = lambda kind, mark, data: None       # records the traffic of both connections
 

@@ -101,6 +101,8 @@ def completions(before, word, n, running, commands):
         found = ["%d " % n] if n else []
     elif len(before) == 3 and before[1] == "start" and before[0].isdigit():
         found = ["%d" % (10000 + int(before[0]))] if int(before[0]) <= 55535 else []
+    elif before[1:] == ["kill"]:
+        found = ["after ", "writing"]
     elif len(before) == 2 and dict(known).get(before[1], "").startswith("ID"):
         found = ["%d" % pid for pid in running if str(pid) != before[0]]
     else:

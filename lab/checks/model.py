@@ -39,6 +39,8 @@ class Step(object):
         # The kind of fault that it makes or repairs, and after how many messages that strikes.
         self.fault = next((kind for kind in FAULTS if self.verb.startswith(kind)), REPAIRS.get(self.verb))
         self.after = int(self.words[-1]) if self.fault and "after" in self.words else 0
+        if self.verb == "kill" and "writing" in self.words:
+            self.after = 1      # a write, which dooms the server just as a message does
 
 
 class Checker(object):
