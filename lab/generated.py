@@ -34,7 +34,7 @@ FOR_SHORTER = 15
 FOR_STEADIER = 90
 RACY_REPLAYS = 5
 LINK_FAULTS = ("cut", "hold")
-PROBE = "import namespaces; namespaces.unshare(namespaces.NEW_NETWORK); namespaces.set_up_network()"
+OTHER_FAULTS = [kind for kind in FAULTS if kind not in LINK_FAULTS]
 
 
 def write_lines(path, lines):   # type: (str, list[str]) -> None
@@ -42,29 +42,45 @@ def write_lines(path, lines):   # type: (str, list[str]) -> None
         out.writelines(line + "\n" for line in lines)
 
 
-def possible_faults(options):   # type: (Namespace) -> list[str]
-    """Returns the kinds that a master can apply here. A sandbox may give it namespaces that it lacks outside."""
-    probe = [sys.executable, "-E", "-c", PROBE]
-    commands = [probe, [sys.executable, "sandbox.py", "--"] + probe] if options.submission else [probe]
+def succeeds(statement):    # type: (str) -> bool
     with open(os.devnull, "w") as null:
-        if any(subprocess.call(each, cwd=os.path.join(HERE, "lab"), stderr=null) == 0 for each in commands):
-            return list(FAULTS)
-    kinds = [kind for kind in FAULTS if kind not in LINK_FAULTS]
-    print_text("grading.py: without network namespaces no link can be cut or held, so the scripts are those of"
-                       " --faults %s" % ",".join(kinds), 2)
-    return kinds
+        return subprocess.call([sys.executable, "-E", "-c", statement], cwd=os.path.join(HERE, "lab"), stderr=null) == 0
+
+
+def has_networks():     # type: () -> bool
+    return succeeds("import namespaces; namespaces.check_networks()")
+
+
+def possible_faults(options):   # type: (Namespace) -> list[str]
+    """Returns the kinds that a master can apply here. shared_machine.py decides that for each submission."""
+    if options.submission or succeeds("import socket_table; socket_table.check_support()"):
+        return list(FAULTS)
+    print_text("grading.py: without the sock_diag of Linux no link can be cut or held, so the scripts are those of"
+               " --faults %s" % ",".join(OTHER_FAULTS), 2)
+    return OTHER_FAULTS
+
+
+def write_script(folder, seed, faults, options):    # type: (str, int, list[str], Namespace) -> str
+    """Returns the name of the case."""
+    name = "seed-%d" % seed
+    vote = options.vote or os.environ.get("CHATROOM_VOTE")
+    make_folder(folder)
+    write_lines(os.path.join(folder, name + ".input"), generate(options.lab, seed, vote, faults))
+    return name
 
 
 def write_scripts(kept, options):   # type: (str, Namespace) -> list[str]
     """Makes a folder of the scripts the folder of the cases. Returns their names."""
     options.dir = os.path.join(kept, FOLDER, options.lab)
-    make_folder(options.dir)
-    names = ["seed-%d" % seed for seed in options.seeds]
-    vote = options.vote or os.environ.get("CHATROOM_VOTE")
     faults = options.faults or possible_faults(options)
-    for name, seed in zip(names, options.seeds):
-        write_lines(os.path.join(options.dir, name + ".input"), generate(options.lab, seed, vote, faults))
-    return names
+    return [write_script(options.dir, seed, faults, options) for seed in options.seeds]
+
+
+def write_without_link_faults(name, options):   # type: (str, Namespace) -> str
+    """Writes a case's script for servers whose links the master cannot reach. Returns its folder."""
+    folder = os.path.join(options.dir, "fixed-ports")   # type: str
+    write_script(folder, int(name.partition("-")[2]), OTHER_FAULTS, options)
+    return folder
 
 
 class Counterexamples(object):

@@ -34,10 +34,17 @@ def totals(submissions, results):
         unmarked = next((result.unmarked for result in own if result.unmarked), None)
         note = ("no mark: " + unmarked if unmarked else submission.broken[0] if submission.broken else
                 "flaky: " + ", ".join(flaky) if flaky else "")
+        note = "; ".join(filter(None, [note, not_tested(own)]))
         found.append(Total(submission, None if unmarked else sum(result.points for result in own),
                            sum(result.of for result in own), sum(result.verdict == "correct" for result in own),
                            len(own), note))
     return found
+
+
+def not_tested(results):
+    """Names the faults that could not reach the servers, or returns ""."""
+    faults = sorted(set(fault for result in results for fault in result.untested))
+    return "not tested: " + ", ".join(faults) if faults else ""
 
 
 def row(result):
@@ -50,7 +57,7 @@ def reason(result):
     """Returns what is wrong in one line, with the first error of master.py."""
     if result.verdict == "not run":
         return result.unmarked or "skipped after a wrong case"
-    return "; ".join(filter(None, [first_fault(result), result.cause]))
+    return "; ".join(filter(None, [first_fault(result), result.cause, not_tested([result])]))
 
 
 def first_fault(result):
@@ -82,7 +89,8 @@ def save(path, data):
 
 
 def as_json(results):
-    rows = [dict(row(result), difference=result.faults, stderr=result.stderr, timeline=result.timeline)
+    rows = [dict(row(result), untested=result.untested,
+                 difference=result.faults, stderr=result.stderr, timeline=result.timeline)
             for result in results]
     return json.dumps(rows, indent=1, sort_keys=True).encode("ascii") + b"\n"
 
@@ -121,6 +129,8 @@ def junit(results):
             failure.text = fit("\n".join(result.faults))
             xml.SubElement(case, "system-out").text = fit("\n".join(result.timeline))
             xml.SubElement(case, "system-err").text = fit("\n".join(result.stderr))
+        if result.untested:
+            xml.SubElement(case, "system-out").text = not_tested([result])
     for suite in by_name.values():
         suite.set("tests", str(len(suite)))
         suite.set("failures", str(len(suite.findall("testcase/failure"))))

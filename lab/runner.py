@@ -20,12 +20,12 @@ if MYPY:
 RUNS = 3    # of a starved case; one more follows if the grader's other cases may have starved the last
 
 
-def run_cases(cases, options, done):
-    # type: (list[Case], Namespace, Callable[[Case], None]) -> None
+def run_cases(cases, options, done, one_at_a_time=False):
+    # type: (list[Case], Namespace, Callable[[Case], None], bool) -> None
     """Runs all cases, `options.jobs` at a time or else as the machine allows. Calls `done` in their order."""
     addresses = Addresses(options.base_port)
-    most = capacity.idle_cases() if options.namespaces else 1
-    jobs = options.jobs or most
+    most = 1 if one_at_a_time else capacity.idle_cases()
+    jobs = 1 if one_at_a_time else options.jobs or most
     pacer = Pacer(most, jobs)
     counterexamples = generated.Counterexamples(pacer, addresses)
 

@@ -8,7 +8,7 @@ import os
 
 from texts import raw
 
-FIELDS = ("faults", "stderr", "cause", "failed_start", "seconds", "timeline")
+FIELDS = ("faults", "stderr", "cause", "failed_start", "seconds", "timeline", "untested")
 
 
 def digest(parts):      # type: (list[bytes]) -> str

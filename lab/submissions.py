@@ -26,6 +26,8 @@ import runner
 import sandbox
 import saved_runs
 import scratch_folders
+import shared_machine
+from address_book import PROBE
 from expected_logs import ExpectedLogs
 from grader_addresses import SPAWNING
 from grader_case import Case
@@ -76,7 +78,7 @@ class Submission(object):
         self.name, self.path, self.options = label(name), path, options
         self.kept = kept
         self.work = path        # where it is built and run
-        self.scratch = None     # a hidden folder that is removed after marking
+        self.scratch = ""       # a hidden folder that is removed after marking
         self.home = None
         self.hidden = []
         self.program = own_program() if path == HERE else None      # it may be in a hidden folder, such as /tmp
@@ -113,7 +115,7 @@ class Submission(object):
         except Exception as error:
             self.unmarked = why(error)
 
-    def has(self, program):
+    def has(self, program):     # type: (str) -> bool
         return os.path.isfile(os.path.join(self.work, program))
 
     def dangling_link(self, program):
@@ -142,7 +144,7 @@ class Submission(object):
         last_lines = [shown(line) for line in said.split(b"\n") if line][-BUILD_LINES:]
         self.broken = self.dangling_link("build") or ["./build " + verdict] + last_lines
 
-    def execute(self, program, seconds, *more):
+    def execute(self, program, seconds, *more):     # type: (str, float, *str) -> tuple[int | None, bytes]
         """Runs a program that may change the copy and the home directory. Returns its status, or None after so
         many seconds, and its output."""
         with self.home.changing() as keeping:
@@ -202,6 +204,9 @@ class SubmissionCase(Case):
         self.submission = submission
         self.is_alone = True    # without namespaces: no other run of the submission overlaps this one
         self.work = self.home = None    # without namespaces: its own copies, while it runs
+        self.ports = ""         # without namespaces: the master's option of that name
+        self.untested = []      # the faults of its script that cannot reach these servers here
+        self.original_key = None    # if another script runs in place of its own
         self.skipped = False
         self.seconds = 0.0
         self.copied = None      # the copy of its configuration
@@ -209,15 +214,24 @@ class SubmissionCase(Case):
         self.is_final = False
         self.saved = os.path.join(kept, name + ".result")
 
-    def trial(self, name, folder):
+    def trial(self, name, folder):  # type: (str, str) -> SubmissionCase
         trial = SubmissionCase(name, self.submission, folder)
         trial.folder, trial.is_trial = folder, True
+        trial.ports, trial.is_alone = self.ports, self.is_alone
         return trial
+
+    def substitute(self, folder):   # type: (str) -> None
+        """Runs the script of the same name in another folder. --resume still knows the case by its own."""
+        self.original_key = self.key()
+        self.folder = folder
+
+    def excuse(self, error):    # type: (Exception) -> None
+        self.submission.unmarked = why(error)
 
     def servers(self):
         return self.submission.path
 
-    def starts_servers(self):
+    def starts_servers(self):   # type: () -> bool
         return not (self.submission.broken or self.submission.unmarked)
 
     def key(self):
@@ -232,12 +246,14 @@ class SubmissionCase(Case):
         self.is_final = True
         self.submission.failed |= bool(self.faults)
         if self.starts_servers() and not (self.skipped or self.unmarked):
-            saved_runs.save(self.saved, self.key(), self)
+            saved_runs.save(self.saved, self.original_key or self.key(), self)
 
     def restore(self):
         self.restored = os.path.exists(self.saved) and saved_runs.restore(self.saved, self.key(), self)
-        if self.faults and self.options.seeds and self.options.case:    # it is named in order to be shrunk
+        is_to_be_shrunk = self.faults and self.options.seeds and self.options.case
+        if is_to_be_shrunk or self.untested and self.options.namespaces:
             self.restored = False
+            self.untested = []
             self.reset()
         self.is_final = self.restored
         self.submission.failed |= bool(self.faults)
@@ -258,6 +274,10 @@ class SubmissionCase(Case):
             command.append("--no-probes")
         if self.options.connect_after:
             command.extend(["--connect-after", str(self.options.connect_after)])
+        if self.ports:
+            command.extend(["--ports", self.ports] + (["--cuts"] if self.ports == PROBE else []))
+        if not self.is_alone and work != HERE:      # it may kill the servers of other runs by name
+            command.append("--without-stopall")
         more = ["--copy", os.path.dirname(self.copied)] if self.configuration() else []
         return self.submission.sandboxed(command, "--copy", work, *more, **self.limits())
 
@@ -270,10 +290,9 @@ class SubmissionCase(Case):
         return self.copied
 
     def environment(self, host):    # type: (str) -> dict[str, str]
-        # Each sandbox has a private loopback network. Without sandboxes, cases run one after
-        # another.
         environment = Case.environment(self, host)
-        del environment["CHATROOM_HOST"]
+        if self.is_alone or not self.submission.program:    # our own servers keep their state by host
+            del environment["CHATROOM_HOST"]
         environment.update((self.home or self.submission.home).variables())
         if self.submission.program:
             environment["LAB_BINARY"] = self.submission.program     # a link on the way to it may be hidden
@@ -317,6 +336,9 @@ class SubmissionCase(Case):
         failure = self.fault_of_case() or fault_of_master(status, err, told)
         if failure:
             raise NotRun(failure)
+        if self.ports == PROBE:
+            self.faults = [] if told.bypass == b"" else [shown(told.bypass or b"its probe did not end")]
+            return
         if status == sandbox.EXCEEDED:
             self.is_conclusive = True
             said = re.findall(raw(re.escape(sandbox.NAME)) + b": killed: .*", err)
@@ -362,6 +384,7 @@ class Result(object):
         self.is_starved = bool(open_runs) and open_runs[0].is_starved
         self.verdict = ("not run" if not taken or self.unmarked else "correct" if self.right == self.runs else
                         "flaky" if self.right else "wrong")
+        self.untested = sorted(set(fault for run in runs for fault in run.untested))
         self.of = points
         self.points = None if self.unmarked else points if self.verdict == "correct" else 0
         self.seconds = max(run.seconds for run in runs)
@@ -477,7 +500,8 @@ def mark(cases, kept, options):
     try:
         for submission in submissions:
             submission.hidden = hidden
-        run_all([each for each in submissions if each in unfinished], options.jobs or min(BUILDS, capacity.cores()),
+        builds = options.jobs or min(BUILDS, capacity.cores())
+        run_all([each for each in submissions if each in unfinished], builds if options.namespaces else 1,
                 lambda submission, _: submission.prepare(scratch))
         run_cases(planned, points, options, sheet)
     except (SystemExit, EnvironmentError):
@@ -517,9 +541,8 @@ def check_namespaces(options):    # type: (object) -> None
     error = probe.communicate()[1].decode("utf-8", "replace").strip()
     options.namespaces = probe.returncode == 0
     if not options.namespaces:
-        options.jobs = 1
-        print_text(u"grading.py: %s\n  Cases therefore run one at a time, and submissions can read the expected output."
-                   % error, 2)
+        print_text(u"grading.py: %s\n  Submissions can therefore read the expected output, and their cases run one at a time"
+                   u" unless they use LAB_ADDRESSES." % error, 2)
 
 
 def plan(submissions, cases, options):
@@ -579,7 +602,7 @@ def run_cases(planned, points, options, sheet):
         if not result.submission.is_reference and result.faults and reference.get(case.name, "correct") != "correct":
             print_text(u"    the reference is %s here too" % reference[case.name])
 
-    runner.run_cases([run for runs in planned for run in runs], options, done)
+    (runner if options.namespaces else shared_machine).run_cases([run for runs in planned for run in runs], options, done)
 
 
 def summary(totals):

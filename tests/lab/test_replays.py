@@ -96,14 +96,14 @@ class Replays(Bench):
         self.assertGreater(os.path.getsize(self.path("both.csv")), 0)
 
 
-class WithoutNamespaces(Bench):
+class WithoutRelays(Bench):
     def test_scripts_have_no_faults_of_links_unless_they_are_chosen(self):
-        self.change("lab/namespaces.py", "getattr(LIBC, name, None)", "None")
+        self.change("lab/socket_table.py", '"AF_NETLINK"', '"MISSING"')
         self.change("lab/generated.py", "generate(options.lab, seed, vote, faults)",
                     "[header('chat'), '# ' + ','.join(faults)]")
         for given, kinds, warnings in (([], "crash,kill,pause,stranger", 1), (["--faults=cut"], "cut", 0)):
             said = self.run_tool("grading.py", ["--lab=chat", "--seeds=1"] + given)[2]
-            self.assertEqual(said.count(b"without network namespaces"), warnings, said)
+            self.assertEqual(said.count(b"no link can be cut"), warnings, said)
             with open(self.path("test_output", "generated", "chat", "seed-0.input")) as script:
                 self.assertEqual(script.read().split()[-1], kinds)
 

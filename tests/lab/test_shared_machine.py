@@ -1,0 +1,121 @@
+"""The grader as an ordinary user without namespaces."""
+import json
+import os
+import subprocess
+import sys
+
+import unprivileged
+from bench import Bench
+
+import port_pool
+
+# Calls its peers once. `get` tells whether a call has arrived, or in the Paxos lab what the file STATE holds.
+SERVER = """
+import os, select, sys
+from socket import *
+me = int(sys.argv[1])
+ports = [int(entry.split(":")[1]) for entry in os.environ["LAB_ADDRESSES"].split(",")]
+own, STATE = ports[me], "state"
+def listen(port):
+    made = socket()
+    made.bind(("127.0.0.1", port))
+    made.listen(8)
+    return made
+%s
+link = listen(own)
+for port in ports[:me]:
+    socket().connect_ex(("127.0.0.1", port))
+master = listen(int(sys.argv[3])).accept()[0]
+for line in master.makefile():
+    if line.startswith("msg"):
+        os.close(os.open(STATE, os.O_CREAT))
+        master.sendall(b"ack 0 0\\n")
+    elif line == "get chatLog\\n":
+        master.sendall(b"chatLog kept\\n" if os.path.exists(STATE) else b"chatLog \\n")
+    elif line == "get\\n":
+        master.sendall(b"messages %%d\\n" %% len(select.select([link], [], [], 0)[0]))
+    elif line == "alive\\n":
+        master.sendall(b"alive %%d\\n" %% me)
+"""
+CUT = "0 start 2 10000\n0 cut 1\n1 start 2 10001\n0 get\n"
+
+
+class Grader(Bench):
+    def setUp(self):
+        Bench.setUp(self)
+        self.change("lab/shared_machine.py", '"sleep 1000"', '"sleep 1"')
+        for folder in ("ann", "cases", "home"):
+            os.mkdir(self.path(folder))
+        self.write("ann/process", '#!/bin/sh\nexec "%s" server.py "$@"\n' % sys.executable, 0o755)
+        self.write("ann/stopall", "#!/bin/sh\ncd '%s'\necho >> stops\nrm -f state\n" % self.folder, 0o755)
+        self.write("ann/server.py", SERVER % "")
+
+    def read(self, *names):
+        with open(self.path(*names), "rb") as source:
+            return source.read().decode("utf-8")
+
+    def cases(self, script, output, count=1):
+        for number in range(count):
+            self.write("cases/%d.input" % number, script)
+            self.write("cases/%d.output" % number, output)
+
+    def grade(self, *options):
+        """Returns the rows of the report, and all that was printed."""
+        command = [sys.executable, "grading.py", "--submission=ann", "--connect-after=0.001", "--report=report.json"]
+        grader = subprocess.Popen(unprivileged.COMMAND + command + list(options), cwd=self.folder,
+                                  env=self.environment(HOME=self.path("home")),
+                                  stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
+        said = grader.communicate()[0].decode("utf-8")
+        self.assertNotIn("Traceback", said)
+        return json.loads(self.read("report.json")), said
+
+    def test_runs_overlap_with_cuts_and_without_stopall(self):
+        # Server 2 starts only once that of the other run has.
+        os.mkdir(self.path("met"))
+        self.write("ann/server.py", SERVER % ("""
+while me == 2 and len(os.listdir(%r)) < 2:
+    open(%r + "/%%d" %% own, "w").close()
+    select.select([], [], [], 0.01)""" % ((self.path("met"),) * 2)))
+        self.cases("0 start 3 10000\n0 cut 2\n2 start 3 10002\n0 get\n", "messages 0", count=2)
+        rows, said = self.grade("cases", "--jobs=2")
+        self.assertEqual([(row["verdict"], row["untested"]) for row in rows], [("correct", [])] * 2, said)
+        self.assertEqual(len(self.read("stops")), 2)    # after the build, and after the probe
+
+    def test_servers_that_bypass_the_proxies_get_no_mark_for_a_cut(self):
+        self.cases("0 cut 1\n", "")
+        for change, evidence in (("second = listen(0)", "server 0 listens on port"),
+                                 ("ports = []", "no server has contacted a peer")):
+            self.write("ann/server.py", SERVER % change)
+            rows, said = self.grade("cases")
+            self.assertIn("ann runs one case at a time: " + evidence, said)
+            self.assertEqual((rows[0]["points"], rows[0]["untested"]), (None, ["cut"]))
+
+    def test_every_report_lists_the_untested_faults_also_after_resuming(self):
+        self.write("ann/server.py", SERVER % "own = 0")
+        self.change("lab/generated.py", "generate(options.lab, seed, vote, faults)",
+                    "[header('chat')] + ['0 %s 1' % kind for kind in faults if kind in LINK_FAULTS]")
+        for done in (0, 1):
+            rows, said = self.grade("--lab=chat", "--seeds=1", "--resume", "--marks=m.csv", "--report=r.csv",
+                                    "--report=r.xml")
+            self.assertIn("%d of 1 runs are done" % done, said)
+            self.assertEqual(rows[0]["verdict"], "correct")
+            for text in [said] + [self.read(name) for name in ("m.csv", "r.csv", "r.xml", "report.json")]:
+                self.assertIn("not tested: cut, hold", text)
+
+    def test_state_outside_the_folder_is_removed_between_runs(self):
+        self.write("ann/server.py", SERVER % ("STATE = %r" % self.path("state")))
+        self.cases("0 start 1 10000\n0 get chatLog\n0 msg 0 kept\n", "chatLog", count=2)
+        rows, said = self.grade("cases")
+        self.assertIn("keep state outside", said)
+        self.assertEqual([row["verdict"] for row in rows], ["correct"] * 2, said)
+
+    def test_the_master_alone_refuses_a_cut_that_would_miss(self):
+        self.change("lab/namespaces.py", "getattr(LIBC, name, None)", "None")
+        for change, printed in (("", b"messages 0\n"), ("own = 0", b"")):
+            self.host = "127.0.0.1"
+            self.write("ann/server.py", SERVER % change)
+            ports = port_pool.PortPool()
+            script = CUT.replace("10000", str(ports.take())).replace("10001", str(ports.take()))
+            _, out, err = self.master(script.encode(), ["--servers", self.path("ann"), "--connect-after=0.001"])
+            ports.holders.pop().close()
+            self.assertEqual((out, b"not in LAB_ADDRESSES" in err), (printed, not printed), err)
