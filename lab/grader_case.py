@@ -39,6 +39,7 @@ class Case(object):
         self.label = texts.label(name)
         self.restored = False   # its verdict is that of an earlier run of the grader
         self.meter = None       # measures the run that is under way
+        self.linger = 0         # seconds for which the master lets the servers run after the script
         self.reset()
 
     def reset(self):
@@ -108,6 +109,8 @@ class Case(object):
 
     def environment(self, host):
         environment = dict(os.environ, CHATROOM_HOST=host, CHATROOM_TIMEOUT="%g" % self.options.timeout)
+        if self.linger:
+            environment[journal.LINGER] = str(self.linger)
         if self.options.runtime:
             environment["CHATROOM_RUNTIME"] = self.options.runtime
         return environment

@@ -25,6 +25,10 @@ there for the K-th run of --repeat). NAME.timeline has the script's lines, the
 commands (<), the replies (>) and what servers printed (|), with times and server
 ids. The exit status is 0 only if every case is correct.
 
+A case that fails while its servers wait too long for a CPU runs again. If other
+programs keep the machine that busy, the case is `not judged` and gets no mark.
+A reply that no delay can explain is always wrong.
+
 Line endings and byte order marks make no difference. A case that passes only
 some runs of --repeat is flaky, and gets no points. In --points, the first
 pattern that matches a case counts; a case without one is worth 1 point, and a

@@ -7,6 +7,7 @@ import fcntl
 import os
 
 VARIABLE = "LAB_JOURNAL"    # the number of the inherited descriptor
+LINGER = "LAB_LINGER"       # seconds for which the grader wants to observe the servers after the script
 
 STARTED = b"started"    # the master is about to run the script
 ERROR = b"error"        # one line of an error message
@@ -23,6 +24,7 @@ class Writer(object):
 
     def __init__(self):     # type: () -> None
         self.descriptor = int(os.environ.pop(VARIABLE, "-1"))
+        self.linger = float(os.environ.pop(LINGER, "0"))
         self.has_failure = False
         if self.descriptor >= 0:
             fcntl.fcntl(self.descriptor, fcntl.F_SETFD, fcntl.FD_CLOEXEC)

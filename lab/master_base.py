@@ -129,6 +129,7 @@ class Master(object):
             except TimedOut:
                 self.fail("Timeout!", "the run took more than %g s%s"
                           % (self.options.timeout, self.partial_replies(self.servers)))
+            pause(self.journal.linger)
             self.signals.ignore()
             if self.relays and self.options.ports == address_book.PROBE:
                 import links

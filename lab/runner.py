@@ -18,6 +18,7 @@ if MYPY:
     from starvation import Meter
 
 RUNS = 3    # of a starved case; one more follows if the grader's other cases may have starved the last
+LINGER = 20     # seconds for which busy servers outlive that run's script, to tell spinning from a costly start
 
 
 def run_cases(cases, options, done, one_at_a_time=False):
@@ -51,16 +52,19 @@ def run_until_judged(case, attempt, stopping):      # type: (Case, Callable[[Tur
     """Repeats a case while starvation can explain its failure. Only load from outside the grader leaves it
     without a verdict, so no submission can excuse itself, or cost another one its mark."""
     turn = Turn(paced=not case.options.jobs)
+    spins = False
     for runs in itertools.count(1):
         meter = attempt(turn)
         if stopping.is_set() or not (case.may_be_late() and meter.is_starved()):
             return
         blames_machine = turn.alone or meter.is_starved_from_outside()
-        if meter.spins() and turn.alone:
+        spins = spins or meter.spins()
+        if spins and turn.alone:
             return
         reason = "its servers waited %.1f s for a CPU" % meter.delay.value
-        if runs >= RUNS and blames_machine and not meter.spins():
+        if runs >= RUNS and blames_machine and not spins:
             case.withhold_verdict("the machine was overloaded in %d runs, and in the last %s" % (runs, reason))
             return
         print_text(u"grading.py: the machine was overloaded, so %s runs again: %s" % (case.label, reason), 2)
-        turn = Turn(alone=meter.spins() or runs >= RUNS - 1 and not blames_machine)
+        case.linger = LINGER if runs == RUNS - 1 and meter.may_spin() and not spins else 0
+        turn = Turn(alone=spins or runs >= RUNS - 1 and not blames_machine)

@@ -13,7 +13,7 @@ HISTORY = 400   # intervals, which cover over a minute
 # A server spins if it uses more CPU time than a start may take, plus this share of its lifetime.
 # Load cannot make a server exceed that.
 START_SECONDS = 3.0
-SPINNING_SHARE = 0.2
+SPINNING_SHARE = 0.1
 
 NEW_THREAD = Thread(session=0, ran=0.0, waited=0.0, is_runnable=False)
 
@@ -58,12 +58,17 @@ class Meter(object):
     def spins(self):    # type: () -> bool
         return any(excess > START_SECONDS for excess in self.excess.values())
 
+    def may_spin(self):     # type: () -> bool
+        """Whether a server would count as spinning if it went on like this."""
+        return any(excess > 0 for excess in self.excess.values())
+
     def add(self, time, tree, frozen):      # type: (float, Tree, float) -> Interval
         """Takes a snapshot. Since the last one, the whole machine has stood still for `frozen` seconds."""
         length = time - self.history[-1].end
         changes = [change(self.threads.get(tid, NEW_THREAD), thread, length) for tid, thread in tree.threads.items()]
         self.threads = tree.threads
-        self.charge_sessions(changes, length)
+        if self.is_counting:
+            self.charge_sessions(changes, length)
         ran = sum(each.ran for each in changes)
         waited = sum(each.waited for each in changes)
         self.ran += ran

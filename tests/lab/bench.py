@@ -54,11 +54,16 @@ def is_running(pid):
 class Bench(unittest.TestCase):
     """A test case with a private folder and loopback address."""
 
+    withholds_verdicts = False      # most tests need a wrong server to fail on a busy machine too
+
     def setUp(self):
         self.folder = tempfile.mkdtemp()
         self.addCleanup(shutil.rmtree, self.folder)
         copy_tools(self.folder)
         self.change("lab/master_options.py", 'default="3"', 'default="30"')     # the start limit, for a busy machine
+        if not self.withholds_verdicts:
+            self.change("lab/runner.py", "case.withhold_verdict(", "str(")
+            self.change("lab/runner.py", "LINGER = 20", "LINGER = 0")
         self.write("process", '#!/bin/sh\nexec "%s" "%s" "$@"\n' % (sys.executable, FAKE), 0o755)
         self.grid = self.path("grid")
         os.mkdir(self.grid)

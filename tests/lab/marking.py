@@ -45,17 +45,25 @@ def grade(lab, bugs, *options):
                                f"--output={folder}/out", f"--report={folder}/report.json"],
                               capture_output=True, text=True, check=False)
         assert "Traceback" not in done.stderr and done.returncode in (0, 1), done.stderr
-        if "runs again" in done.stderr:
-            print(f"{lab}: {done.stderr.count('runs again')} runs were repeated after an overload")
-        return json.loads(Path(folder, "report.json").read_text()), time.monotonic() - began
+        rows = json.loads(Path(folder, "report.json").read_text())
+        if repeats := done.stderr.count("runs again"):
+            print(f"{lab}: {repeats} starved runs were repeated, {sum(map(is_starved, rows))} cases were not judged")
+        return rows, time.monotonic() - began
+
+
+def is_starved(row):
+    return row["reason"].startswith("not judged")
 
 
 def all_correct(lab, rows, seconds):
-    wrong = [row for row in rows if row["verdict"] != "correct"]
+    """Whether some cases were judged, and none of those has lost a point."""
+    judged = [row for row in rows if not is_starved(row)]
+    wrong = [row for row in judged if row["verdict"] != "correct"]
     for row in wrong:
         print(lab, row["submission"], row["case"], row["reason"], *row["stderr"])
-    print(f"{lab}: {len(rows) - len(wrong)} of {len(rows)} correct in {seconds:.0f} s", flush=True)
-    return not wrong
+    print(f"{lab}: {len(judged) - len(wrong)} of {len(rows)} correct, {len(rows) - len(judged)} not judged,"
+          f" in {seconds:.0f} s", flush=True)
+    return bool(judged) and not wrong
 
 
 def passes_saved(lab, *options):

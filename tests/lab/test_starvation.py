@@ -106,7 +106,7 @@ class Repeating(unittest.TestCase):
         self.addCleanup(setattr, runner, "print_text", runner.print_text)
         runner.print_text = lambda *_: None
 
-    def outcome(self, loads, passes_in=None, is_conclusive=False):
+    def outcome(self, loads, passes_in=None, is_conclusive=False, spins=False):
         """Returns the verdict on a case whose runs meet these loads, and which of the runs were alone."""
         case = Case("one", ROOT, ROOT, argparse.Namespace(jobs=None))
         alone = []
@@ -116,7 +116,7 @@ class Repeating(unittest.TestCase):
             alone.append(turn.alone)
             case.faults = [] if len(alone) == passes_in else ["late"]
             case.is_conclusive = is_conclusive
-            return Run().compete(seconds, 1, 1, 0 if turn.alone else neighbours, strangers)
+            return Run().compete(seconds + spins * case.linger, 1, 1, 0 if turn.alone else neighbours, strangers)
 
         runner.run_until_judged(case, attempt, threading.Event())
         return "not judged" if case.is_starved else "wrong" if case.faults else "correct", alone
@@ -137,6 +137,10 @@ class Repeating(unittest.TestCase):
 
     def test_a_server_that_spins_is_judged_by_one_run_alone(self):
         self.assertEqual(self.outcome([(30, 0, 2)] * 2), ("wrong", [False, True]))
+
+    def test_a_short_script_does_not_hide_spinning(self):
+        self.assertEqual(self.outcome([(2, 0, 2)] * 4, spins=True)[0], "wrong")
+        self.assertEqual(self.outcome([(2, 0, 2)] * 4, spins=False)[0], "not judged")
 
 
 class Pacing(unittest.TestCase):
