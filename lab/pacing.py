@@ -134,8 +134,9 @@ class Pacer(object):
         frozen = max(self.clock.take_longest_gap(), stolen - self.stolen)
         intervals = [meter.add(time, trees[root], frozen) for meter, root in roots.items()]
         cpu_time = sum(each.cpu_time for each in intervals)
-        for meter in self.meters:
-            meter.attribute(cpu_time)
+        busy = {meter for meter in roots if meter.is_busy()}
+        for meter, interval in zip(roots, intervals):
+            meter.attribute((cpu_time - interval.cpu_time) / self.admission.cpus, bool(busy - {meter}))
         self.admission.note_load(cpu_time, sum(each.waited for each in intervals), time - self.sampled_at)
         self.sampled_at, self.stolen = time, stolen
 

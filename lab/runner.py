@@ -66,5 +66,5 @@ def run_until_judged(case, attempt, stopping):      # type: (Case, Callable[[Tur
             case.withhold_verdict("the machine was overloaded in %d runs, and in the last %s" % (runs, reason))
             return
         print_text(u"grading.py: the machine was overloaded, so %s runs again: %s" % (case.label, reason), 2)
-        case.linger = LINGER if runs == RUNS - 1 and meter.may_spin() and not spins else 0
+        case.linger = LINGER if runs == RUNS - 1 and meter.is_busy() and not spins else 0
         turn = Turn(alone=spins or runs >= RUNS - 1 and not blames_machine)

@@ -14,6 +14,7 @@ HISTORY = 400   # intervals, which cover over a minute
 # Load cannot make a server exceed that.
 START_SECONDS = 3.0
 SPINNING_SHARE = 0.1
+BUSY_SECONDS = 0.25     # beyond that share, from which on a server is busy: it spins, or has a costly start
 
 NEW_THREAD = Thread(session=0, ran=0.0, waited=0.0, is_runnable=False)
 
@@ -47,20 +48,20 @@ class Meter(object):
         self.unseen = 0.0       # CPU time that threads used after their last snapshot, or without being in any
         self.excess = {}        # type: dict[int, float]  # CPU time beyond SPINNING_SHARE; each server is a session
         self.delay = Peak()
-        self.outside_delay = Peak()     # the part that the grader's other runs cannot have caused
+        self.outside_delay = Peak()     # what is left without the share of the grader's other runs
+        self.had_busy_neighbour = False
 
     def is_starved(self):   # type: () -> bool
         return self.delay.value > LIMIT
 
     def is_starved_from_outside(self):      # type: () -> bool
-        return self.outside_delay.value > LIMIT
+        return self.outside_delay.value > LIMIT and not self.had_busy_neighbour
 
     def spins(self):    # type: () -> bool
         return any(excess > START_SECONDS for excess in self.excess.values())
 
-    def may_spin(self):     # type: () -> bool
-        """Whether a server would count as spinning if it went on like this."""
-        return any(excess > 0 for excess in self.excess.values())
+    def is_busy(self):      # type: () -> bool
+        return any(excess > BUSY_SECONDS for excess in self.excess.values())
 
     def add(self, time, tree, frozen):      # type: (float, Tree, float) -> Interval
         """Takes a snapshot. Since the last one, the whole machine has stood still for `frozen` seconds."""
@@ -99,11 +100,12 @@ class Meter(object):
         began = self.history[-1].end - waited
         return float(sum(each.cpu_time for each in self.history if each.end > began))
 
-    def attribute(self, all_cpu_time):      # type: (float) -> None
-        """Completes the last interval, given the CPU time that all of the grader's runs have used in it."""
+    def attribute(self, neighbours_time, has_busy_neighbour):   # type: (float, bool) -> None
+        """Completes the last interval, given for how long the grader's other runs have had the average CPU."""
+        self.had_busy_neighbour |= has_busy_neighbour
         begin, last = self.history[-2].end, self.history[-1]
         self.delay.add(begin, last.end, last.delay)
-        self.outside_delay.add(begin, last.end, last.delay - (all_cpu_time - last.cpu_time))
+        self.outside_delay.add(begin, last.end, last.delay - neighbours_time)
 
 
 def change(before, after, length):      # type: (Thread, Thread, float) -> Thread

@@ -79,7 +79,7 @@ class Grader(Bench):
 
     def starve_every_run(self):
         self.change("lab/starvation.py", "LIMIT = 0.4", "LIMIT = -1")
-        self.change("lab/runner.py", "LINGER = 20", "LINGER = 0")
+        self.change("lab/starvation.py", "BUSY_SECONDS = 0.25", "BUSY_SECONDS = 1000")
 
     def start_grader(self, *more, **options):
         return subprocess.Popen([sys.executable, self.path("grading.py")] + self.given + list(more),

@@ -31,7 +31,7 @@ class Run(object):
         self.meter.has_begun = True
         self.step({})
 
-    def step(self, times, unseen=0.0, frozen=0.0, neighbours=0.0, runnable=True):
+    def step(self, times, unseen=0.0, frozen=0.0, neighbours=0.0, runnable=True, has_busy_neighbour=False):
         """`times` has the seconds for which each thread ran and waited."""
         tree = Tree()
         for tid, (ran, waited) in times.items():
@@ -41,13 +41,14 @@ class Run(object):
         self.cpu_time += unseen + sum(ran for ran, _ in times.values())
         tree.cpu_time = self.cpu_time
         self.time += STEP + frozen
-        self.meter.attribute(self.meter.add(self.time, tree, frozen).cpu_time + neighbours)
+        self.meter.add(self.time, tree, frozen)
+        self.meter.attribute(neighbours, has_busy_neighbour)
 
     def compete(self, seconds, cores, own, neighbours=0, strangers=0):
         """So many threads share the cores equally."""
         ran = STEP * min(1.0, float(cores) / (own + neighbours + strangers))
         for _ in range(int(seconds / STEP)):
-            self.step(dict.fromkeys(range(own), (ran, STEP - ran)), neighbours=neighbours * ran)
+            self.step(dict.fromkeys(range(own), (ran, STEP - ran)), neighbours=neighbours * ran / cores)
         return self.meter
 
 
@@ -59,6 +60,12 @@ class Measuring(unittest.TestCase):
                                    ({"strangers": many}, (True, True))):
                 meter = Run(has_schedstat).compete(2, cores, own, **others)
                 self.assertEqual((meter.is_starved(), meter.is_starved_from_outside()), wanted, (cores, own, others))
+
+    def test_the_machine_is_not_blamed_beside_a_busy_case(self):
+        run = Run()
+        run.step({}, has_busy_neighbour=True)
+        meter = run.compete(2, 1, 1, strangers=9)
+        self.assertEqual((meter.is_starved(), meter.is_starved_from_outside()), (True, False))
 
     def test_short_waits_do_not_add_up_over_a_long_run(self):
         run = Run()
