@@ -44,7 +44,8 @@ fails.
 
 --seeds runs generated scripts instead, which are judged by the lab's properties.
 A failing one is shrunk, and kept as seed-K.input. Such a script begins with
-`# check: LAB`, and is a case that needs no NAME.output.
+`# check: LAB`, and is a case that needs no NAME.output. For a submission, the
+grader also reports each guarantee as held, violated or not judged.
 
 --submission grades other servers, in any language. Each case then runs in
 separate Linux namespaces, as docs/labs/marking.md in Chatroom's source describes.
@@ -139,6 +140,9 @@ def arguments(argv):
                               " and 2 in the lab chain)")
     marking.add_argument("--points", metavar="FILE",
                          help="lines `CASE POINTS`; CASE may be a pattern (default: DIR/points, or 1 for each case)")
+    marking.add_argument("--weights", metavar="FILE",
+                         help="lines `GUARANTEE POINTS`: give points for each guarantee that held, instead of for each"
+                              " case; needs --seeds or checked scripts")
     marking.add_argument("--marks", metavar="FILE", help="also write the points to a CSV file, one row a submission")
     marking.add_argument("--report", action="append", default=[], metavar="FILE",
                          help="also write the verdict on each case to FILE.xml (JUnit), FILE.json or FILE.csv; may be"
@@ -179,6 +183,10 @@ def arguments(argv):
         options.case = [os.path.basename(options.script)]
     if options.browser and not (options.script and len(options.submission or []) == 1):
         parser.error("--browser needs a file NAME.input and one --submission")
+    if options.weights is not None and not (options.weights and options.submission):
+        parser.error("--weights needs a file and --submission")
+    if options.weights and (options.points or options.fail_fast):
+        parser.error("--weights cannot be combined with --points or --fail-fast")
     if options.hide and not options.submission:
         parser.error("--hide needs --submission")
     for path in options.report:

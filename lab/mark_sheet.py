@@ -4,6 +4,7 @@ import shutil
 import sys
 
 import reports
+import weights
 from grader_output import make_folder
 from master_waits import now
 
@@ -41,6 +42,7 @@ class MarkSheet(object):
         # type: (list[Submission], dict[str, float], Namespace, Callable[[], list[Result]]) -> None
         self.submissions = submissions
         self.points = points
+        self.weights = {}   # type: dict[str, float]  # of the guarantees; they replace the points of the cases
         self.results = results
         self.next_save = 0.0
         self.files = [(path, self.write_report)
@@ -57,9 +59,10 @@ class MarkSheet(object):
 
     def totals(self):   # type: () -> list[reports.Total]
         cases = len(self.points)
+        most = weights.total(self.weights) or sum(self.points.values())
         return [total if total.cases == cases else
-                total._replace(points=None, of=sum(self.points.values()), cases=cases, note="no mark: not finished")
-                for total in reports.totals(self.submissions, self.results())]
+                total._replace(points=None, of=most, cases=cases, note="no mark: not finished")
+                for total in reports.totals(self.submissions, self.results(), self.weights)]
 
     def write_report(self, path):   # type: (str) -> None
         reports.write(path, self.results())

@@ -11,6 +11,9 @@ import re
 import sys
 import xml.etree.ElementTree as xml
 
+import guarantees
+import weights
+
 FIELDS = ("submission", "case", "verdict", "points", "of", "runs", "correct", "seconds", "reason")
 FORMULA = u"=+-@\t\r\n"
 MARKS = ("submission", "points", "of", "correct", "cases", "note")
@@ -19,10 +22,10 @@ UNFIT = re.compile(u"[^\t\n\r\u0020-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]" i
                    else u"[\x00-\x08\x0b\x0c\x0e-\x1f\ufffe\uffff]")
 
 
-Total = collections.namedtuple("Total", "submission points of right cases note")
+Total = collections.namedtuple("Total", "submission points of right cases note guarantees")
 
 
-def totals(submissions, results):
+def totals(submissions, results, weighted=None):
     """Returns the marks of each submission, whose points are None if a case could not be run."""
     by_submission = dict((submission, []) for submission in submissions)
     for result in results:
@@ -35,9 +38,12 @@ def totals(submissions, results):
         note = ("no mark: " + unmarked if unmarked else submission.broken[0] if submission.broken else
                 "flaky: " + ", ".join(flaky) if flaky else "")
         note = "; ".join(filter(None, [note, not_tested(own)]))
-        found.append(Total(submission, None if unmarked else sum(result.points for result in own),
-                           sum(result.of for result in own), sum(result.verdict == "correct" for result in own),
-                           len(own), note))
+        points, most = sum(result.points or 0 for result in own), sum(result.of for result in own)
+        if weighted:
+            points, most = weights.total(weights.earned(weighted, own)), weights.total(weighted)
+        right = sum(result.verdict == "correct" for result in own)
+        found.append(Total(submission, None if unmarked else points, most, right, len(own), note,
+                           guarantees.described(own)))
     return found
 
 
@@ -77,7 +83,8 @@ def write(path, results):
 
 def write_marks(path, found):
     """Writes the marks as a table with one row a submission."""
-    save(path, table(MARKS, [[total.submission.name] + list(total[1:]) for total in found]))
+    rows = [[total.submission.name] + list(total[1:len(MARKS)]) for total in found]
+    save(path, table_with_guarantees(MARKS, rows, found))
 
 
 def save(path, data):
@@ -89,14 +96,21 @@ def save(path, data):
 
 
 def as_json(results):
-    rows = [dict(row(result), untested=result.untested,
+    rows = [dict(row(result), untested=result.untested, guarantees=result.guarantees,
                  difference=result.faults, stderr=result.stderr, timeline=result.timeline)
             for result in results]
     return json.dumps(rows, indent=1, sort_keys=True).encode("ascii") + b"\n"
 
 
 def as_csv(results):
-    return table(FIELDS, [[row(result)[name] for name in FIELDS] for result in results])
+    return table_with_guarantees(FIELDS, [[row(result)[name] for name in FIELDS] for result in results], results)
+
+
+def table_with_guarantees(head, rows, sources):
+    """Appends a column for each guarantee. `sources` has the result or total of each row."""
+    names = tuple(collections.OrderedDict.fromkeys(name for source in sources for name in source.guarantees))
+    return table(head + names, [cells + [source.guarantees.get(name, "") for name in names]
+                                for cells, source in zip(rows, sources)])
 
 
 def table(head, rows):
@@ -115,11 +129,12 @@ def table(head, rows):
 
 def junit(results):
     suites = xml.Element("testsuites")
-    by_name = {}
+    by_name, members = {}, {}
     for result in results:
         name = fit(result.submission.name)
         if name not in by_name:
             by_name[name] = xml.SubElement(suites, "testsuite", name=name)
+        members.setdefault(name, []).append(result)
         case = xml.SubElement(by_name[name], "testcase", classname=name, name=fit(result.name),
                               time="%.3f" % result.seconds)
         if result.verdict == "not run":
@@ -131,11 +146,19 @@ def junit(results):
             xml.SubElement(case, "system-err").text = fit("\n".join(result.stderr))
         if result.untested:
             xml.SubElement(case, "system-out").text = not_tested([result])
-    for suite in by_name.values():
+    for name, suite in by_name.items():
         suite.set("tests", str(len(suite)))
         suite.set("failures", str(len(suite.findall("testcase/failure"))))
         suite.set("skipped", str(len(suite.findall("testcase/skipped"))))
+        add_properties(suite, guarantees.described(members[name]))
     return xml.tostring(suites, encoding="utf-8") + b"\n"
+
+
+def add_properties(suite, verdicts):
+    if verdicts:
+        suite.insert(0, xml.Element("properties"))
+    for name, verdict in verdicts.items():
+        xml.SubElement(suite[0], "property", name="guarantee." + name, value=fit(verdict))
 
 
 def fit(text):

@@ -8,7 +8,7 @@ import os
 
 from texts import raw
 
-FIELDS = ("faults", "stderr", "cause", "failed_start", "seconds", "timeline", "untested")
+FIELDS = ("faults", "stderr", "cause", "failed_start", "seconds", "timeline", "untested", "guarantees")
 
 
 def digest(parts):      # type: (list[bytes]) -> str

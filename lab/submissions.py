@@ -18,6 +18,7 @@ import threading
 
 import capacity
 import generated
+import guarantees
 import handed_in
 import homes
 import labs
@@ -27,6 +28,7 @@ import sandbox
 import saved_runs
 import scratch_folders
 import shared_machine
+import weights
 from address_book import PROBE
 from expected_logs import ExpectedLogs
 from grader_addresses import SPAWNING
@@ -88,7 +90,7 @@ class Submission(object):
         self.failed = False     # a case was wrong
         self.is_reference = False
         self.failed_starts = {}     # what a server that did not start has printed: the case that has shown it
-        written = [os.path.dirname(kept), options.marks] + options.report      # they may be in its folder
+        written = [os.path.dirname(kept), options.marks, options.weights] + options.report     # may be in its folder
         self.fingerprint = saved_runs.fingerprint(self.program or path,
                                                   [os.path.realpath(each) for each in written if each])
         make_folder(self.kept)
@@ -207,6 +209,7 @@ class SubmissionCase(Case):
         self.ports = ""         # without namespaces: the master's option of that name
         self.untested = []      # the faults of its script that cannot reach these servers here
         self.original_key = None    # if another script runs in place of its own
+        self.guarantees = []    # of a checked script: each name with its verdict
         self.skipped = False
         self.seconds = 0.0
         self.copied = None      # the copy of its configuration
@@ -243,6 +246,7 @@ class SubmissionCase(Case):
         return saved_runs.digest(files + [raw(repr(settings))])
 
     def conclude(self):
+        self.guarantees = guarantees.of_run(self)
         self.is_final = True
         self.submission.failed |= bool(self.faults)
         if self.starts_servers() and not (self.skipped or self.unmarked):
@@ -251,10 +255,14 @@ class SubmissionCase(Case):
     def restore(self):
         self.restored = os.path.exists(self.saved) and saved_runs.restore(self.saved, self.key(), self)
         is_to_be_shrunk = self.faults and self.options.seeds and self.options.case
-        if is_to_be_shrunk or self.untested and self.options.namespaces:
+        # Older versions did not save how far a failed run got.
+        cannot_be_weighted = self.faults and self.options.weights and not self.guarantees
+        if is_to_be_shrunk or cannot_be_weighted or self.untested and self.options.namespaces:
             self.restored = False
             self.untested = []
             self.reset()
+        if self.restored:
+            self.guarantees = self.guarantees or guarantees.of_run(self)
         self.is_final = self.restored
         self.submission.failed |= bool(self.faults)
 
@@ -385,6 +393,7 @@ class Result(object):
         self.verdict = ("not run" if not taken or self.unmarked else "correct" if self.right == self.runs else
                         "flaky" if self.right else "wrong")
         self.untested = sorted(set(fault for run in runs for fault in run.untested))
+        self.guarantees = guarantees.of_runs(runs)
         self.of = points
         self.points = None if self.unmarked else points if self.verdict == "correct" else 0
         self.seconds = max(run.seconds for run in runs)
@@ -492,6 +501,8 @@ def mark(cases, kept, options):
         return [Result(runs, points[runs[0].name]) for runs in planned if all(run.is_final for run in runs)]
 
     sheet = MarkSheet(submissions, points, options, final_results)
+    if options.weights:
+        sheet.weights = weights.read(options.weights, [runs[0] for runs in planned[:len(cases)]])
     hidden = hidden_paths(paths, options)
     if options.seeds and len(paths) > 1:    # a replay names one submission, and must hide the others too
         options.hide.append(replay_command.as_one(around(paths), os.path.join(options.dir, "submissions.txt")))
@@ -592,8 +603,14 @@ def run_cases(planned, points, options, sheet):
             for line in result.submission.broken or [result.submission.unmarked]:
                 if line:
                     print_text(u"    " + line)
-        if result.submission.broken or result.submission.unmarked:
-            return
+        if not (result.submission.broken or result.submission.unmarked):
+            show(case, result)
+        if len(results) % len(points) == 0 and (sheet.weights or not options.script):
+            own = results[-len(points):]
+            for line in guarantees.table(own, weights.shares(sheet.weights, own)):
+                print_text(line)
+
+    def show(case, result):
         print_text(result.line())
         if result.failed_start:
             show_failed_start(result)

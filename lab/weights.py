@@ -1,0 +1,84 @@
+"""Gives points for guarantees instead of cases, for `--weights`. Python 2.7 and 3."""
+import re
+import sys
+
+import guarantees
+from checks import exercises
+from handed_in import lines_of
+from texts import label
+
+MYPY = False
+if MYPY:
+    from submissions import Result, SubmissionCase  # noqa: F401
+
+# A spreadsheet may have saved the file, with any separator and with quotes.
+BLANK = re.compile(r'[\s,;"]*$', re.UNICODE)
+RULE = re.compile(r'[\s,;"]*([\w-]+)[\s,;:="]+([0-9]{1,6}(?:\.[0-9]+)?)[\s,;"]*$', re.UNICODE)
+
+
+def parse(lines, names):    # type: (list[str], list[str]) -> dict[str, float]
+    """Raises ValueError with the place and the reason."""
+    weights = {}    # type: dict[str, float]
+    for number, line in enumerate(lines, 1):
+        text = " ".join(map(label, line.partition("#")[0].split()))
+        if BLANK.match(text):
+            continue
+        where = "line %d: %s: " % (number, text)
+        rule = RULE.match(text)
+        if not rule:
+            raise ValueError(where + "expected a guarantee and its points, such as `starts 1.5`, or a comment after #")
+        name = rule.group(1).lower()
+        if name not in names:
+            raise ValueError(where + "expected one of " + ", ".join(names))
+        if name in weights:
+            raise ValueError(where + "expected each guarantee only once")
+        weights[name] = float(rule.group(2))
+    if not any(weights.values()):
+        raise ValueError("it gives no points: expected lines `GUARANTEE POINTS` for some of " + ", ".join(names))
+    return weights
+
+
+def read(path, runs):   # type: (str, list[SubmissionCase]) -> dict[str, float]
+    """Ends the grader unless the scripts of these runs can judge every guarantee that has points."""
+    where = "grading.py: --weights %s: " % label(path)
+    names = []      # type: list[str]
+    tested = set()  # type: set[str]
+    for run in runs:
+        script = guarantees.script_of(run)
+        if not script:
+            sys.exit("%s%s is a written case: expected --seeds, or scripts that begin with `# check: LAB`"
+                     % (where, run.label))
+        names += [name for name in exercises.names(script.lab) if name not in names]
+        tested.update(script.tested)
+    try:
+        weights = parse(lines_of(path), names)
+    except EnvironmentError as error:
+        sys.exit("%s%s: expected a text file" % (where, error.strerror))
+    except ValueError as error:
+        sys.exit(where + error.args[0])
+    untested = [name for name in names if weights.get(name) and name not in tested]
+    if untested:
+        sys.exit("%sno script tests %s: run more seeds or faults, or give no points for that"
+                 % (where, ", ".join(untested)))
+    return weights
+
+
+def earned(weights, results):   # type: (dict[str, float], list[Result]) -> dict[str, float]
+    """Returns a submission's points for each guarantee. Passing every case earns all of them, even if this
+    machine could not apply some faults."""
+    verdicts = guarantees.of_results(results)
+    has_passed = all(result.verdict == "correct" for result in results)
+    return {name: weight if has_passed or verdicts.get(name) == guarantees.HELD else 0
+            for name, weight in weights.items()}
+
+
+def shares(weights, results):   # type: (dict[str, float], list[Result]) -> dict[str, str]
+    has_mark = all(result.points is not None for result in results)
+    return {name: "%s of %g" % ("%g" % points if has_mark else "-", weights[name])
+            for name, points in earned(weights, results).items()}
+
+
+def total(points):      # type: (dict[str, float]) -> float
+    """Returns a sum that prints as 3 or 0.3, not as 3.0 or 0.30000000000000004."""
+    value = round(sum(points.values()), 9)
+    return int(value) if value == int(value) else value
