@@ -253,7 +253,7 @@ def main():
     options = parser.parse_args()
     scripts = {seed: generate("paxos", seed) for seed in range(options.seeds)}
     print(f"{'bug':32} seeds  runs of ten  of the first ten")
-    for bug in options.bug or [None, *bugs]:
+    for bug in [None, *(options.bug or bugs)]:
         seeds = list(failing_seeds(bug, scripts, LEADERS.get(options.leader)))
         tens = len({seed // 10 for seed in seeds})
         print(f"{bug or 'none':32} {len(seeds):5} {tens:12} ", *(seed for seed in seeds if seed < 10), flush=True)

@@ -103,6 +103,10 @@ class Script(object):
         for server in servers:
             self.do(server, *words)
 
+    def kill_writing(self, server):     # type: (int) -> bool
+        """Aims at any of a server's files, or at one that it may write only after another."""
+        return self.do(server, "kill", self.pick(["writing", "writing", "writing 1", "writing 2", "writing 3"]))
+
     def everyone(self, *words):     # type: (*object) -> None
         self.each(sorted(self.checker.up), *words)
 

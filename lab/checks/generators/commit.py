@@ -2,7 +2,8 @@
 
 A crash and its recovery take 9 s, so ten scripts have room for about as many as the assignment has cases, and
 blind walks would miss many. A seed therefore has a share of the cover points. For each, it tries walks on the
-checker alone, and keeps the first that gets there, without its detours. A blind walk fills the time that is left.
+checker alone, and keeps the first that gets there, without its detours. Kills during file writes, and then a
+blind walk, fill the time that is left.
 """
 import copy
 
@@ -17,6 +18,7 @@ if MYPY:
     T = TypeVar("T")
 
 SECONDS = 66        # how long a script may take
+RECOVERY = 9        # and a crash with its recovery
 SEARCHES = 4        # attempts to fit a share into that time
 TRIES = 400         # walks for one cover point,
 STRIDE = 15         # each of so many seconds
@@ -66,7 +68,9 @@ class CommitScript(Script):
                 walk = self.extended(walk, point)
             if walk.coverage.points.issuperset(points) and walk.seconds <= SECONDS:
                 break
-        walk.walk(self.swarm(walk.faulty_moves()) + walk.plain_moves(), SECONDS - 9)
+        if walk.seconds <= SECONDS - RECOVERY:
+            walk.kill_writers()
+        walk.walk(self.swarm(walk.faulty_moves()) + walk.plain_moves(), SECONDS - RECOVERY)
         return walk
 
     def is_possible(self, point):   # type: (str) -> bool
@@ -229,6 +233,16 @@ class Walk(CommitScript):
         for server in self.some(self.servers()) if peers else []:
             self.do(server, "kill after", 1 + self.pick(range(3 * peers if server == self.commit.coordinator else 2)))
         self.strike()
+
+    def kill_writers(self):     # type: () -> None
+        """Kills all servers in their writes, so that no peer can replace a lost file. If the coordinator's write comes
+        first, the others die while they store its death."""
+        if "kill" not in self.faults:
+            return
+        victims = [server for server in self.servers() if self.kill_writing(server)]
+        if victims:
+            self.add(0)
+            self.start(*victims)
 
     def fail(self, server):     # type: (int) -> None
         """Mostly kills, which also shows what a server stores only when it is told to crash."""
