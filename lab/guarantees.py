@@ -9,6 +9,7 @@ from checks.model import CONFORMANCE
 
 MYPY = False
 if MYPY:
+    from grader_case import Case  # noqa: F401
     from submissions import Result, SubmissionCase  # noqa: F401
 
 NOT_JUDGED, HELD, VIOLATED = VERDICTS = ("not judged", "held", "violated")    # a later one overrides an earlier one
@@ -51,7 +52,7 @@ class Script(object):
         return found
 
 
-def script_of(run):     # type: (SubmissionCase) -> Script | None
+def script_of(run):     # type: (Case) -> Script | None
     """Returns None for a written case."""
     text = run.read(".input") or b""
     lab = checks.named_lab(text)
@@ -92,6 +93,13 @@ def described(results):     # type: (list[Result]) -> dict[str, str]
     return found
 
 
+def why_not_judged(results):    # type: (list[Result]) -> str
+    verdicts = {result.verdict for result in results}
+    if "not run" in verdicts:
+        return "some cases have no verdict"
+    return "no script tests it" if verdicts == {"correct"} else "no run reached a test of it"
+
+
 def table(results, shares):     # type: (list[Result], dict[str, str]) -> list[str]
     """Returns the lines that show a submission's guarantees. `shares` has their points, if they are weighted."""
     texts = described(results)
@@ -102,8 +110,7 @@ def table(results, shares):     # type: (list[Result], dict[str, str]) -> list[s
         if text == HELD and name != BUILDS:
             text += " in %d of %d cases" % (sum(each.guarantees.get(name) == HELD for each in results), len(results))
         elif text == NOT_JUDGED:
-            has_finished = all(result.verdict == "correct" for result in results)
-            text += ": no script tests it" if has_finished else ": no run reached a test of it"
+            text += ": " + why_not_judged(results)
         rows.append((name, shares.get(name, ""), text))
     widths = [max(map(len, column)) for column in zip(*rows)]
     return [""] + ["  ".join(cell.ljust(width) for cell, width in zip(row, widths) if width).rstrip() for row in rows]

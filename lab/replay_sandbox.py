@@ -7,6 +7,7 @@ import sys
 import tempfile
 
 import handed_in
+import scratch_folders
 import submissions
 import texts
 from grader_jobs import catch_signals
@@ -49,7 +50,7 @@ def run(path, servers):     # type: (str, str) -> int
     try:
         return show(prepare(path, os.path.realpath(servers), scratch))
     finally:
-        shutil.rmtree(scratch, ignore_errors=True)
+        scratch_folders.remove(scratch)
 
 
 def prepare(path, servers, scratch):    # type: (str, str, str) -> ShownCase
