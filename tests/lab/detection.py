@@ -85,9 +85,9 @@ class Process:
                 self.is_alive = False
 
     def resume(self):
-        """The event loop reads its socket before it looks at the clock."""
+        """The event loop looks at the clock before it reads its socket."""
         backlog, self.backlog = self.backlog, []
-        for call in sorted(backlog, key=lambda call: call[0] == self.tick):
+        for call in sorted(backlog, key=lambda call: call[0] != self.tick):
             self.run(*call)
 
     def tick(self):

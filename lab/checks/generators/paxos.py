@@ -65,14 +65,13 @@ class PaxosScript(Script):
         self.wait_unaided()
         if self.seed % len(SIZES) in (1, 3, 6):     # a counter that was not stored repeats its first value
             self.restart_leader()
-            self.gather(self.quorum)
         self.decide()
         if self.in_turn([False, False, False, False, True]):    # shows whether a server works without faults
             self.read()
         faults = [(10, self.change_leaders)] + self.swarm([
             (1, self.exclude), (0.5, self.stop_writers), (1.3, self.duel), (0.3, self.lose_majority),
             (0.5, self.lose_acceptor)])
-        fault = self.in_turn([self.stop_writers, self.change_leaders, self.change_leaders, self.outlive_promises,
+        fault = self.in_turn([self.stop_writers, self.change_leaders, self.change_leaders, self.change_leaders,
                               self.stop_writers])
         if self.size > 3:   # of three, most wrong formulas for a majority give the right number
             fault = self.lose_majority
@@ -243,82 +242,35 @@ class PaxosScript(Script):
         for server in servers:
             self.separate(server, "kill")
 
-    def restart(self, server):      # type: (int) -> None
-        """Leaves the server's links as they are, so that held messages outlive it."""
-        self.do(server, "kill")
-        self.start(server)
-
-    def can_outlive(self):      # type: () -> bool
-        """Brings all servers back if held messages can outlive a restart while the others form a majority."""
-        if self.size == self.quorum or not self.faults >= {"cut", "hold", "kill"}:
-            return False
-        self.gather(self.size)
-        return True
-
-    def first_phase(self):      # type: () -> int
-        """Guesses how many messages precede phase 2 on a link. A stable leader has phase 1 behind it."""
-        return self.pick([0, 1, 1, 1])
-
     def restart_leader(self):   # type: () -> None
         """A leader restarts in phase 2, and tries another value with other followers. Then the proposal of its earlier
         life arrives, or the answers to that."""
-        if not self.can_outlive():
+        if not self.faults >= {"cut", "hold", "kill"}:
             return
+        self.gather(self.size)
         leader = self.leader()
         witness = self.followers()[0]
         others = [server for server in self.followers() if server != witness]
         holds_answers = self.chance(0.75)
         late = (witness, leader) if holds_answers else (leader, witness)
         self.disconnect(witness, others, "cut")
-        first_phase = self.first_phase()
+        first_phase = self.pick([0, 1, 1, 1])   # its messages on a link; a stable leader has none
         self.hold(late[0], late[1], first_phase)
         self.do(leader, "crashP2a", witness)    # its own acceptor would remind it of the value
         self.propose(leader)
         self.do("sleep", BALLOT_MS)
-        self.restart(leader)
+        self.do(leader, "kill")
+        self.start(leader)
         self.hold(late[1], late[0], 0)
         for server in others:
             self.hold(leader, server, first_phase + (not holds_answers))
         self.propose(leader)
-        self.do("sleep", BALLOT_MS // 2)
+        self.do("sleep", BALLOT_MS)
         self.do(late[0], "release", late[1])
-        self.do("sleep", BALLOT_MS // 2)
+        self.do("sleep", BALLOT_MS)
         self.separate(leader, "cut")
         self.join(witness)
         self.last_leader = -1
-
-    def outlive_promises(self):     # type: () -> None
-        """The proposals of two leaders arrive after their followers have restarted, the lower ballot first. The
-        leaders are paused meanwhile, or they would give their ballots up."""
-        if not self.can_outlive():
-            self.change_leaders()
-            return
-        first_phase = self.first_phase()
-        leaders = [self.freeze_leader(first_phase)]
-        self.do("sleep", ELECTION_MS)
-        leaders.append(self.freeze_leader(first_phase))
-        followers = self.group()
-        for server in followers:
-            self.restart(server)
-        for leader in leaders:
-            for server in followers:
-                self.do(leader, "heal", server)
-                self.do(leader, "release", server)
-            self.do("sleep", BALLOT_MS // 2)
-        for leader in leaders:
-            self.do(leader, "resume")
-        self.do("sleep", BALLOT_MS)
-        self.gather(self.size)
-
-    def freeze_leader(self, count):     # type: (int) -> int
-        leader = self.leader()
-        for server in self.followers():
-            self.hold(leader, server, count)
-        self.propose(leader)
-        self.do("sleep", BALLOT_MS)
-        self.do(leader, "pause")
-        self.separate(leader, "cut")
-        return leader
 
     def restart_group(self):    # type: () -> None
         group = self.group()

@@ -1,4 +1,5 @@
 """The master of a checked script in the Paxos lab."""
+import journal
 from master_commands import Command
 from master_errors import LabError
 from master_servers import Server
@@ -30,6 +31,12 @@ class CheckedPaxos(Checked, Paxos):
     def killed(self, server):   # type: (Server) -> None
         super(CheckedPaxos, self).killed(server)
         self.started.discard(server.pid)    # it restarts without the course's pause, before its peers suspect it
+
+    def start_failed(self, pid):    # type: (int) -> None
+        """Paxos tolerates any delay, so an overloaded machine does not excuse a server that exits as it restarts."""
+        super(CheckedPaxos, self).start_failed(pid)
+        if pid not in self.servers and self.checker.starts.count(pid) > 1:
+            self.journal.record(journal.UNSAFE)
 
     def await_turn(self, step):     # type: (Step) -> None
         # The course's faults come after the course's pause. The others may strike while a decision spreads.
