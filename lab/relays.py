@@ -254,7 +254,7 @@ class BaseRelays(object):
                 self.strikes.note_message(pair, datagram.payload)
             if not is_held:
                 self.taps[node].deliver(datagram)
-            elif owners and len(self.late[pair]) < HELD_DATAGRAMS:
+            elif len(self.late[pair]) < HELD_DATAGRAMS:     # a receiver that is down may be back by the release
                 self.late[pair].append(datagram)
 
     # Ports

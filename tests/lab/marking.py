@@ -22,7 +22,7 @@ import grading
 import handout
 import solutions
 
-# Five bugs for each lab that depend on no race, each with a seed that shows it early.
+# Bugs that depend on no race, each with a seed that shows it early.
 PINNED = {
     "chain": {"stable_history_not_copied": 8, "delete_not_applied": 9, "never_acknowledges": 6, "no_resending": 5,
               "new_tail_does_not_ack": 0},
@@ -30,9 +30,11 @@ PINNED = {
              "equal_texts_dropped": 0, "silent_peer_returns": 3, "blocking_sends": 5, "half_message_logged": 2,
              "strangers_fill_the_pool": 3},
     "commit": {"own_vote_ignored": 0, "no_catching_up": 4, "missing_vote_is_yes": 3, "committable_aborts": 0,
-               "last_to_fail_not_awaited": 9, "stores_only_at_exit": 0},
-    "paxos": {"no_catching_up": 6, "stored_on_request": 3, "half_is_a_majority": 0, "known_id_proposed_again": 9,
-              "id_for_slot": 9},
+               "last_to_fail_not_awaited": 9, "stores_only_at_exit": 0, "file_overwritten": 2,
+               "file_removed_before_rename": 8},
+    "paxos": {"no_catching_up": 0, "stored_on_request": 9, "half_is_a_majority": 0, "known_id_proposed_again": 9,
+              "id_for_slot": 9, "promises_ignored": 8, "ballot_reused_after_restart": 1,
+              "answers_to_an_earlier_life": 3, "file_overwritten": 0, "half_record_not_skipped": 4},
 }
 
 

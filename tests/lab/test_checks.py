@@ -52,7 +52,7 @@ class Checkers(unittest.TestCase):
 class Generator(unittest.TestCase):
     def test_every_version_of_python_writes_the_same_scripts(self):
         text = "\n".join(line for lab in LABS for seed in range(3) for line in generate(lab, seed))
-        self.assertEqual(hashlib.sha256(text.encode("ascii")).hexdigest()[:16], "f6557c415a0b9e25")
+        self.assertEqual(hashlib.sha256(text.encode("ascii")).hexdigest()[:16], "ee41c15f7f28504f")
 
     def test_a_script_has_only_the_chosen_faults(self):
         for lab in LABS:

@@ -171,6 +171,24 @@ class Holds(unittest.TestCase):
         self.assertEqual((link.receive(), link.receive(), link.is_silent()), (b"a", b"b", True))
 
     @in_child
+    def test_held_datagrams_reach_the_next_life(self):
+        grid = Grid()
+        link = Link(grid, "datagrams")
+        grid.hold((1, 0), 0)
+        link.send(b"a")
+        self.assertTrue(link.is_silent())
+        link.inbox.close()
+        grid.refresh()
+        link.send(b"b")
+        grid.cut([])    # relays what has been sent
+        with grid.network(0):
+            link.inbox = socket.socket(type=socket.SOCK_DGRAM)
+        link.inbox.settimeout(30)
+        link.inbox.bind(link.address)
+        grid.release((1, 0))
+        self.assertEqual([link.inbox.recv(9), link.inbox.recv(9)], [b"a", b"b"])
+
+    @in_child
     def test_a_held_call_does_not_reach_the_next_life(self):
         grid = Grid()
         link = Link(grid, "calls")

@@ -243,8 +243,8 @@ class PaxosScript(Script):
             self.separate(server, "kill")
 
     def restart_leader(self):   # type: () -> None
-        """A leader restarts in phase 2, and tries another value with other followers. Then the proposal of its earlier
-        life arrives, or the answers to that."""
+        """The leader of three restarts in phase 2, and tries another value with the other follower. Then the proposal
+        of its earlier life arrives, or the answers to that."""
         if not self.faults >= {"cut", "hold", "kill"}:
             return
         self.gather(self.size)
@@ -253,13 +253,15 @@ class PaxosScript(Script):
         others = [server for server in self.followers() if server != witness]
         holds_answers = self.chance(0.75)
         late = (witness, leader) if holds_answers else (leader, witness)
-        self.disconnect(witness, others, "cut")
+        for server in (leader, witness):
+            self.disconnect(server, others, "cut")
         first_phase = self.pick([0, 1, 1, 1])   # its messages on a link; a stable leader has none
         self.hold(late[0], late[1], first_phase)
         self.do(leader, "crashP2a", witness)    # its own acceptor would remind it of the value
         self.propose(leader)
         self.do("sleep", BALLOT_MS)
         self.do(leader, "kill")
+        self.disconnect(leader, others, "heal")
         self.start(leader)
         self.hold(late[1], late[0], 0)
         for server in others:
