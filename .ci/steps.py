@@ -115,7 +115,7 @@ STEPS = [
          needs="build", packages=f"irssi weechat-headless weechat-plugins tmux {BROWSER}"),
     Step("marking", RELEASE, MAIN,
          "tests/lab/marking.py right --seeds 5 --graders 4 --jobs 10; tests/lab/marking.py pinned --graders 20; "
-         "tests/lab/marking.py saved --graders 4",
+         "tests/lab/marking.py saved --graders 4; tests/lab/marking.py proxied --seeds 2 --graders 11",
          needs="build", packages="iproute2"),
 
     # The slow tests and mixed versions. The others run again, with new cases and on a program with debug assertions.

@@ -305,8 +305,9 @@ class SubmissionCase(Case):
         if self.submission.program:
             environment["LAB_BINARY"] = self.submission.program     # a link on the way to it may be hidden
             keeps_files = labs.choose(self.options, self.read(".input")).name in ("commit", "paxos")
-            if keeps_files and self.options.namespaces:     # so may the folder that target/state links to
-                environment["CHATROOM_STATE"] = "/tmp/chatroom-state"
+            if keeps_files:     # so may the folder that target/state links to
+                private = "/tmp" if self.options.namespaces else self.submission.scratch
+                environment["CHATROOM_STATE"] = os.path.join(private, ".chatroom-state")
         return environment
 
     def attempt(self, addresses, stopping):

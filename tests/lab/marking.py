@@ -5,6 +5,7 @@ right   our own servers and the solutions in Python pass every script
 wrong   each planted bug fails a script; with --shrink, prints the size and time of its counterexample
 pinned  planted bugs fail the scripts that are known to show them
 saved   correct servers pass the scripts of release b91f4b6
+proxied as an ordinary user without namespaces, correct servers pass, and bugs that need a cut or a hold are found
 class   times a class of 30 on 19 written cases
 """
 import argparse
@@ -21,6 +22,7 @@ from bench import ROOT
 import grading
 import handout
 import solutions
+import unprivileged
 
 # Bugs that depend on no race, each with a seed that shows it early.
 PINNED = {
@@ -35,6 +37,14 @@ PINNED = {
     "paxos": {"no_catching_up": 0, "stored_on_request": 9, "half_is_a_majority": 0, "known_id_proposed_again": 9,
               "id_for_slot": 9, "promises_ignored": 8, "ballot_reused_after_restart": 1,
               "answers_to_an_earlier_life": 3, "file_overwritten": 0, "half_record_not_skipped": 4},
+}
+# Bugs whose pinned seeds show them through a cut or a hold.
+BY_LINK_FAULTS = {
+    "chain": {"head_acks_early": 0},
+    "chat": {"blocking_sends": 5, "half_message_logged": 2},
+    "commit": {},
+    "paxos": {"promises_ignored": 8, "ballot_reused_after_restart": 1, "answers_to_an_earlier_life": 1,
+              "promise_stored_late": 8},
 }
 
 
@@ -68,6 +78,14 @@ def all_correct(lab, rows, seconds):
     return bool(judged) and not wrong
 
 
+def passes_every_fault(lab, *options):
+    rows, seconds = grade(lab, [None], "--reference", *options)
+    untested = sorted({fault for row in rows for fault in row["untested"]})
+    if untested:
+        print(f"{lab}: NOT TESTED: {', '.join(untested)}")
+    return all_correct(lab, rows, seconds) and not untested
+
+
 def passes_saved(lab, *options):
     folder = Path(ROOT, "tests/lab/saved/b91f4b6")
     cases = [f"--case={path.name}" for path in folder.glob(f"{lab}-*.input")]
@@ -95,6 +113,11 @@ def check(options, passed_on):
     with ThreadPoolExecutor(options.graders) as pool:
         if options.check == "right":
             return list(pool.map(lambda lab: all_correct(lab, *grade(lab, [None], "--reference", *given)), labs))
+        if options.check == "proxied":
+            found = [pool.submit(is_found, lab, bug, *given, f"--seeds={seed}..{seed + 1}")
+                     for lab in labs for bug, seed in BY_LINK_FAULTS[lab].items()]
+            passed = [pool.submit(passes_every_fault, lab, *given) for lab in labs]
+            return [each.result() for each in found + passed]
         if options.check == "saved":
             return list(pool.map(lambda lab: passes_saved(lab, *passed_on), labs))
         if options.check == "pinned":
@@ -105,13 +128,15 @@ def check(options, passed_on):
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter,
                                      epilog="Other options are passed to grading.py.")
-    parser.add_argument("check", choices=["right", "wrong", "pinned", "saved", "class"])
+    parser.add_argument("check", choices=["right", "wrong", "pinned", "saved", "proxied", "class"])
     parser.add_argument("--lab", action="append", choices=sorted(solutions.BUGS))
     parser.add_argument("--seeds", default="10")
     parser.add_argument("--shrink", action="store_true")
     parser.add_argument("--graders", type=int, default=1, help="how many labs or bugs are graded at once")
     parser.add_argument("--busy", type=int, default=0, help="how many processes spin meanwhile")
     options, passed_on = parser.parse_known_args()
+    if options.check == "proxied":
+        unprivileged.deny_namespaces()
     # Linux shares the processors among sessions, so each gets one. It ends with this program.
     spin = "import os\nparent = os.getppid()\nwhile os.getppid() == parent: pass"
     for _ in range(options.busy):

@@ -7,14 +7,15 @@ namespace, so nothing changes for other processes.
 import os
 import sys
 
-import bench    # noqa: F401
+import bench
 
 import namespaces
 
 COMMAND = [sys.executable, os.path.join(bench.LAB, "unprivileged.py")]
 
 
-def main(command):
+def deny_namespaces():
+    """Applies to the programs that this process starts from now on. It must have only one thread."""
     try:
         namespaces.check_networks()
     except OSError:
@@ -23,8 +24,8 @@ def main(command):
         namespaces.unshare(namespaces.NEW_USER)
         with open("/proc/sys/user/max_user_namespaces", "w") as limit:
             limit.write("0")
-    os.execvp(command[0], command)
 
 
 if __name__ == "__main__":
-    main(sys.argv[1:])
+    deny_namespaces()
+    os.execvp(sys.argv[1], sys.argv[1:])
