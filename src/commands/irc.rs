@@ -16,8 +16,8 @@ use std::process::ExitCode;
 /// Run a gateway through which IRC clients join the chat rooms.
 ///
 /// Each room is a channel, shared with the users of all other clients. The gateway connects to the
-/// first server that responds, and to the next one when that dies; its clients notice nothing. One
-/// grid can have any number of gateways.
+/// first server that responds, and to the next one when that dies; its clients stay connected, and
+/// get a notice if messages may be missing. One grid can have any number of gateways.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 EXAMPLE

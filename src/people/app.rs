@@ -281,12 +281,24 @@ impl App {
                         escape_untrusted(&why)
                     ));
                 }
-                SessionEvent::Ready => self.mark_history_read(),
+                SessionEvent::Ready => {
+                    self.mark_history_read();
+                    self.mark_gap();
+                }
                 SessionEvent::Unresponsive => is_unresponsive = true,
             }
         }
         self.mark_read();
         is_unresponsive
+    }
+
+    /// Warns in all rooms if messages may be missing after a reconnection.
+    fn mark_gap(&mut self) {
+        if let Some(since) = self.session.gap_since() {
+            let since = self.clock(since);
+            let text = format!("reconnected: messages since {since} may be missing");
+            self.write_event(None, text);
+        }
     }
 
     /// Marks the earlier messages in all rooms as read, after the first replay of the history.

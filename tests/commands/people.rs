@@ -110,6 +110,7 @@ fn a_chat_fails_over_to_the_next_server() {
     assert!(count("ann is gone: server 0 went down") <= 1);
     bob.send("four");
     let received = until(&ann.output, "#lobby bob: four");
+    assert!(!received.iter().any(|line| line.ends_with(" missing")));
     let own: Vec<_> = received
         .iter()
         .filter_map(|line| line.split_once("ann: "))
@@ -118,6 +119,25 @@ fn a_chat_fails_over_to_the_next_server() {
     assert_eq!(own, ["one", "two", "three"]);
     ann.finish();
     until(&bob.output, "ann quit");
+}
+
+#[test]
+fn a_restart_of_the_only_server_is_marked_as_a_gap() {
+    let mut grid = grid(1);
+    let host = grid.host;
+    let bob = Client::new(&format!("chat --as bob {host}:10000"));
+    until(&bob.output, "bob joined");
+    let _gateway = Client::new(&format!("irc --listen {host}:6667 {host}:10000"));
+    let mut irc = connect((host, 6667), TIMEOUT).unwrap();
+    let output = Lines::new(irc.try_clone().unwrap());
+    irc.write_all(b"NICK ann\r\nUSER ann 0 * :ann\r\nJOIN #lobby\r\n")
+        .unwrap();
+    until(&bob.output, "ann joined");
+    grid.kill(0);
+    grid.start(0);
+    until(&bob.output, " may be missing");
+    let notice = until(&output, " may be missing").pop().unwrap();
+    assert!(notice.contains(" NOTICE #lobby :"), "{notice}");
 }
 
 #[test]

@@ -147,9 +147,24 @@ impl Gateway {
                     let now = self.time();
                     self.times.handle_replayed(now, self.session.view().lines());
                     self.show_everyone();
+                    self.mark_gap();
                 }
                 SessionEvent::Unresponsive => self.disconnect_grid(),
             }
+        }
+    }
+
+    /// Warns each channel if messages may be missing after a reconnection. IRC clients would show a
+    /// notice to the nick in their status window, away from the conversation.
+    fn mark_gap(&mut self) {
+        let Some(since) = self.session.gap_since() else {
+            return;
+        };
+        let rooms = self.clients.values().flat_map(|client| &client.rooms);
+        let text = format!("Reconnected: messages since {since} may be missing");
+        for room in rooms.cloned().collect::<BTreeSet<_>>() {
+            let line = format!(":{SERVER_NAME} NOTICE {room} :{text}");
+            self.send_to_rooms([room].iter(), &line);
         }
     }
 

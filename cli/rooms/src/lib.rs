@@ -23,6 +23,7 @@
 
 extern crate alloc;
 
+mod continuity;
 mod failure_detector;
 mod line;
 mod message;

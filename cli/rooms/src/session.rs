@@ -1,6 +1,7 @@
 //! A client of a grid for one or more people. It delivers each of their messages once, even if
 //! connections fail, and receives what others do.
 
+use crate::continuity::{Continuity, Entry};
 use crate::failure_detector::FailureDetector;
 use crate::{Event, Message, Name, Person, Room, Time, Verb, View};
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -53,6 +54,7 @@ pub enum SessionEvent {
     /// The server refused a message, for this reason.
     Refused(Message, String),
     /// The server has replayed its history, and the waiting messages were sent.
+    /// [`Session::gap_since`] now says whether messages may be missing.
     Ready,
     /// The server does not answer. Close the connection and open another one.
     Unresponsive,
@@ -91,6 +93,9 @@ pub struct Session {
     output: Vec<u8>,
     /// The timestamp of the last message that this session created.
     last: Time,
+    /// The number of joins that successive connections have dated before a waiting message. Later
+    /// ones are dated earlier still, because gap detection relies on joins never being repeated.
+    backdated_joins: u64,
     announce_at: Option<Time>,
     failure_detector: FailureDetector,
     /// Whether the server's errors have codes.
@@ -100,6 +105,10 @@ pub struct Session {
     /// The previous server, until it is reported down or up, or the time for confirming presence is
     /// over. Its people may still be listed.
     previous_server: Option<u32>,
+    continuity: Continuity,
+    /// The time of the last line on a connection whose replay was completed.
+    live_at: Option<Time>,
+    gap_since: Option<Time>,
     events: VecDeque<SessionEvent>,
 }
 
@@ -113,11 +122,15 @@ impl Default for Session {
             state: State::Disconnected,
             output: Vec::new(),
             last: Time::from_millis(0),
+            backdated_joins: 0,
             announce_at: None,
             failure_detector: FailureDetector::default(),
             has_error_codes: false,
             server: None,
             previous_server: None,
+            continuity: Continuity::default(),
+            live_at: None,
+            gap_since: None,
             events: VecDeque::new(),
         }
     }
@@ -144,6 +157,14 @@ impl Session {
     #[must_use]
     pub fn is_ready(&self) -> bool {
         self.state == State::Live
+    }
+
+    /// Returns the time since which messages may be missing, if the latest completed replay did not
+    /// cover the whole disconnection before it. That happens if the server has restarted, or has
+    /// dropped that part of its history. Check it on each [`SessionEvent::Ready`].
+    #[must_use]
+    pub const fn gap_since(&self) -> Option<Time> {
+        self.gap_since
     }
 
     /// Returns the number of messages that have not been delivered.
@@ -179,6 +200,7 @@ impl Session {
         // A server with `--order total` may reject `watch COUNT`, so a plain `watch` follows.
         self.output = format!("watch {REPLAYED_LINES}\nwatch\nalive\ncodes\n").into_bytes();
         self.view.begin_replay();
+        self.continuity.begin_replay();
     }
 
     /// Handles the end of the connection.
@@ -263,6 +285,9 @@ impl Session {
         }
         self.failure_detector
             .handle_line(now, self.state == State::Replaying);
+        if self.state == State::Live {
+            self.live_at = Some(now);
+        }
         let (word, rest) = line.split_once(' ').unwrap_or((line, ""));
         let (first, text) = rest.split_once(' ').unwrap_or((rest, ""));
         match (word, first.parse()) {
@@ -271,7 +296,12 @@ impl Session {
                 if own {
                     self.server = Some(server);
                 }
+                let line_count = self.view.line_count();
                 self.view.handle_delivered(now, server, text);
+                let is_shown = self.view.line_count() > line_count;
+                if let Some(entry) = Entry::delivered(server, text, is_shown) {
+                    self.continuity.push(entry);
+                }
                 return self.forward_events(own);
             }
             ("down", Ok(server)) => {
@@ -291,10 +321,16 @@ impl Session {
                     .filter(|previous_server| *previous_server != server);
                 self.announce_at.get_or_insert(now.after(ANNOUNCE_DELAY));
             }
-            ("gap", Ok(server)) => self.view.handle_gap(server, text.parse().unwrap_or(0)),
+            ("up", Ok(_)) => self.continuity.push(Entry::Up),
+            ("gap", Ok(server)) => {
+                self.continuity.push(Entry::Gap);
+                self.view.handle_gap(server, text.parse().unwrap_or(0));
+            }
             ("alive", _) if self.state == State::Replaying => {
                 let alive: Vec<u32> = rest.split(',').filter_map(|id| id.parse().ok()).collect();
                 self.view.end_replay(now, &alive);
+                let is_continuous = self.continuity.end_replay();
+                self.gap_since = self.live_at.replace(now).filter(|_| !is_continuous);
                 self.unconfirm_own();
                 self.forward_events(false);
                 self.go_live(now);
@@ -375,7 +411,11 @@ impl Session {
             });
         moves.iter().for_each(|message| self.send(message));
         self.undelivered = moves;
-        let joins = self.joins(now, said.front().map(|message| message.time), |_| true);
+        let first = said.front().map(|message| {
+            Time::from_millis(message.time.millis().saturating_sub(self.backdated_joins))
+        });
+        let joins = self.joins(now, first, |_| true);
+        self.backdated_joins = first.map_or(0, |_| self.backdated_joins + joins.len() as u64);
         self.announce(joins);
         said.iter().for_each(|message| self.send(message));
         self.undelivered.extend(said);
@@ -383,8 +423,8 @@ impl Session {
     }
 
     /// Returns a join message for each room of the local users that `who` selects. The joins are
-    /// dated before `first`, the time of the oldest undelivered message, so that nobody speaks
-    /// before joining.
+    /// dated before `first`, which is no later than the oldest undelivered message, so that nobody
+    /// speaks before joining.
     fn joins(
         &mut self,
         now: Time,

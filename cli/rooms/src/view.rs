@@ -129,6 +129,11 @@ impl View {
         self.lines.iter()
     }
 
+    /// Returns the number of lines ever added to the history.
+    pub(crate) const fn line_count(&self) -> u64 {
+        self.line_count
+    }
+
     /// Returns the number of lines in a room after the line with this number.
     #[must_use]
     pub fn unread(&self, room: &Room, after: u64) -> usize {
