@@ -24,7 +24,8 @@ const DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Chat with the people on a grid.
 ///
 /// All servers have the same rooms. If several are given, the chat fails over to the next one when
-/// its server dies, and no message is lost or duplicated.
+/// its server dies, and shows each message once. After a reconnection, it shows what was said in
+/// the meantime, or warns that messages may be missing.
 ///
 /// Without a terminal, each line of standard input is sent as a message, and each event in the
 /// rooms is printed as a line. The command exits at the end of the input.
@@ -37,6 +38,7 @@ EXAMPLE
 
 KEYS
     Tab, Shift-Tab     the next room, the one before
+    Up, Down           your earlier input, up to 100 lines
     PageUp, PageDown   earlier messages, later ones
     Ctrl-C             quit
 

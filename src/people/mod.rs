@@ -4,6 +4,7 @@
 pub(crate) mod app;
 pub(crate) mod client;
 pub(crate) mod escape;
+mod history;
 pub(crate) mod input;
 pub(crate) mod link;
 pub(crate) mod screen;

@@ -2,6 +2,7 @@
 
 use super::app::{App, Entry, now};
 use super::client::Client;
+use super::history::History;
 use super::link::{self, ConnectionEvent};
 use crate::commands::connection::Dialler;
 use chatroom_rooms::{MAX_UNDELIVERED, Text};
@@ -22,9 +23,9 @@ use std::time::{Duration, Instant};
 use tui_input::Input;
 use tui_input::backend::crossterm::EventHandler;
 
-/// The minimum width of a screen with lists at its sides.
+/// The minimum width of a screen with a sidebar.
 const WIDE: u16 = 72;
-/// The width of these lists.
+/// The width of the sidebar, which lists the rooms and the people.
 const SIDE: u16 = 18;
 /// The maximum number of entries to draw on a screen.
 const PAGE: usize = 300;
@@ -53,6 +54,7 @@ struct Screen {
     /// Typed characters that are not in `input` yet, because inserting them one by one takes
     /// quadratic time.
     typed: String,
+    history: History,
     /// Whether the person was asked to confirm a text of several lines.
     has_asked: bool,
     /// How many entries the screen is scrolled back.
@@ -160,6 +162,16 @@ impl Screen {
             KeyCode::Char('p') if control => app.switch_room(false),
             KeyCode::Tab => app.switch_room(true),
             KeyCode::BackTab => app.switch_room(false),
+            KeyCode::Up => {
+                if let Some(input) = self.history.older(self.input.value()) {
+                    self.input = input.into();
+                }
+            }
+            KeyCode::Down => {
+                if let Some(input) = self.history.newer() {
+                    self.input = input.into();
+                }
+            }
             KeyCode::PageUp => self.above = (self.above + 10).min(app.entries.len()),
             KeyCode::PageDown => self.above = self.above.saturating_sub(10),
             KeyCode::Enter => self.enter(app),
@@ -197,6 +209,7 @@ impl Screen {
         }
         self.has_asked = false;
         let line = self.input.value_and_reset();
+        self.history.push(&line);
         if has_lines {
             app.send_text(now(), &line);
         } else if line.trim().is_empty() {
@@ -216,19 +229,29 @@ impl Screen {
         let [middle, status, input] = Layout::vertical(rows).areas(frame.area());
         let mut text = middle;
         if middle.width >= WIDE {
-            let side = Constraint::Length(SIDE);
-            let columns = Layout::horizontal([side, Constraint::Min(1), side]);
-            let [rooms, center, people] = columns.areas(middle);
-            frame.render_widget(Self::rooms(app), rooms);
-            frame.render_widget(Self::people(app), people);
-            text = center;
+            let columns = Layout::horizontal([Constraint::Min(1), Constraint::Length(SIDE)]);
+            let [messages, sidebar] = columns.areas(middle);
+            Self::draw_sidebar(frame, app, sidebar);
+            text = messages;
         }
         self.draw_text(frame, app, text);
         frame.render_widget(self.status(app), status);
         self.draw_input(frame, app, input);
     }
 
-    fn rooms(app: &App) -> Paragraph<'static> {
+    /// Draws the rooms in at most half of the area, and the people below them.
+    fn draw_sidebar(frame: &mut Frame<'_>, app: &App, area: Rect) {
+        // The title and an empty line take two rows.
+        let wanted = u16::try_from(app.open_rooms.len() + 2).unwrap_or(u16::MAX);
+        let height = wanted.min(area.height / 2);
+        let rows = Layout::vertical([Constraint::Length(height), Constraint::Min(0)]);
+        let [rooms, people] = rows.areas(area);
+        frame.render_widget(Self::rooms(app, height.saturating_sub(1).into()), rooms);
+        frame.render_widget(Self::people(app), people);
+    }
+
+    /// Lists the rooms, scrolled so that the current one is within the first `rows`.
+    fn rooms(app: &App, rows: usize) -> Paragraph<'static> {
         let rooms = app.open_rooms.iter().enumerate().map(|(index, open_room)| {
             let name = open_room.room.to_string();
             match app.unread(index) {
@@ -237,7 +260,8 @@ impl Screen {
                 unread => Line::from(format!("{name} ({unread})")).bold(),
             }
         });
-        let block = Block::new().borders(Borders::RIGHT).title("Rooms");
+        let rooms = rooms.skip((app.current + 1).saturating_sub(rows));
+        let block = Block::new().borders(Borders::LEFT).title("Rooms");
         Paragraph::new(rooms.collect::<Vec<_>>()).block(block)
     }
 
@@ -347,12 +371,14 @@ mod tests {
     use ratatui::backend::TestBackend;
     use time::UtcOffset;
 
-    /// Types keys, of which `\r` is Enter. Returns the texts that were sent.
+    /// Types keys, of which `\r` is Enter and `↑` and `↓` are arrows. Returns the texts that were sent.
     fn type_keys(screen: &mut Screen, app: &mut App, keys: &str) -> Vec<String> {
         app.session.output().clear();
         for key in keys.chars() {
             let code = match key {
                 '\r' => KeyCode::Enter,
+                '↑' => KeyCode::Up,
+                '↓' => KeyCode::Down,
                 _ => KeyCode::Char(key),
             };
             let key = event::KeyEvent::new(code, KeyModifiers::NONE);
@@ -401,6 +427,16 @@ mod tests {
     }
 
     #[test]
+    fn arrow_keys_recall_earlier_input() {
+        let mut app = App::new(Name::new("ann").expect("it is one"), UtcOffset::UTC);
+        app.session.handle_connected(now());
+        app.session.handle_line(now(), "alive 0");
+        let keys = "one\rtwo\r↑↑!\r↑\rdraft↑↑↓↓↓\r";
+        let sent = type_keys(&mut Screen::default(), &mut app, keys);
+        assert_eq!(sent, ["one", "two", "one!", "one!", "draft"]);
+    }
+
+    #[test]
     fn names_keep_their_colours() {
         assert_eq!(colour("ann"), colour("Ann|12"));
         assert_eq!(
@@ -422,7 +458,7 @@ mod tests {
             app.session.handle_line(now(), &line);
             app.handle_session_events();
         }
-        let mut terminal = Terminal::new(TestBackend::new(80, 5)).expect("it has a size");
+        let mut terminal = Terminal::new(TestBackend::new(80, 8)).expect("it has a size");
         let screen = Screen::default();
         let drawn = terminal
             .draw(|frame| screen.draw(frame, &app))
@@ -432,12 +468,10 @@ mod tests {
             .map(|row| row.iter().map(ratatui::buffer::Cell::symbol).collect())
             .collect();
         let text = "15:32 bob \\u{202e}<b>hi</b>";
-        assert_eq!(
-            rows[0],
-            format!("Rooms            │{text:<44}│1 here           ")
-        );
-        assert!(rows[1].starts_with("#lobby ") && rows[1].ends_with("│bob              "));
-        assert!(rows[3].starts_with(" ann in #lobby, connecting"));
-        assert_eq!(rows[4].trim_end(), "ann>");
+        assert_eq!(rows[0].trim_end(), format!("{text:<62}│Rooms"));
+        let sidebar: Vec<_> = rows[1..5].iter().map(|row| row.trim()).collect();
+        assert_eq!(sidebar, ["│#lobby", "│", "│1 here", "│bob"]);
+        assert!(rows[6].starts_with(" ann in #lobby, connecting"));
+        assert_eq!(rows[7].trim_end(), "ann>");
     }
 }
