@@ -349,6 +349,7 @@ class Page(PageTest):
         self.browser.type("#my-words", "still here\ue007")
         self.wait(lines % "'still here'", "ann is heard there")
         self.wait(people + ".includes('ann')", "ann is here")
+        self.assertFalse(self.browser.run("return document.querySelector('#lines .gap')"), "that server has the whole history")
         self.browser.click("#tab-grid")
 
     def test_rooms_continue_on_another_server(self):

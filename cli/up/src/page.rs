@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 const BODY: &str = include_str!("page/page.html");
 const STYLE: &str = include_str!("page/page.css");
-const SCRIPTS: [&str; 13] = [
+const SCRIPTS: [&str; 17] = [
     include_str!("page/model.js"),
     include_str!("page/stage.js"),
     include_str!("page/panels.js"),
@@ -26,6 +26,10 @@ const SCRIPTS: [&str; 13] = [
     include_str!("page/entities.js"),
     include_str!("page/overview.js"),
     include_str!("page/rooms.js"),
+    include_str!("page/continuity.js"),
+    include_str!("page/notes.js"),
+    include_str!("page/identity.js"),
+    include_str!("page/commands.js"),
     include_str!("page/chat.js"),
     include_str!("page/page.js"),
 ];

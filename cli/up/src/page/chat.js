@@ -5,7 +5,7 @@
 const IDLE = 10 * 60_000;
 // Milliseconds for which a delivered text is kept. If its server dies, others may lack it.
 const KEEP = 1000;
-const me = { name: `guest${Math.floor(Math.random() * 900 + 100)}`, at: -1, room: LOBBY, rooms: new Set([LOBBY]), last: 0, spoke: 0, joined: 0 };
+const me = { name: recallName() ?? `guest${Math.floor(Math.random() * 900 + 100)}`, at: -1, room: LOBBY, rooms: new Set([LOBBY]), last: 0, spoke: 0, joined: 0 };
 // The rooms that the page shows, and those of a server that is still replaying its log.
 let rooms = new Rooms(), next = null;
 let stream = null, pending = new Set(), resendable = new Map(), chatChanged = true, isPast = true;
@@ -13,6 +13,7 @@ let stream = null, pending = new Set(), resendable = new Map(), chatChanged = tr
 let sending = Promise.resolve(), refused = false, announces = null;
 // What was typed before the page had joined its rooms.
 const unsaid = [];
+const continuity = new Continuity();
 
 // Sends a text to the server. Requests can overtake each other, so each waits for the one before.
 const sendText = (text) => sending = sending.then(async () => {
@@ -36,6 +37,13 @@ const sendMessage = (words, leaves = false) => {
   return leaves ? perform(`say ${me.at} ${text}`, true) : sendText(text);
 };
 
+const tellRoom = (text) => {
+  const words = `tells ${me.room} ${text}`;
+  if (isPast) unsaid.push(words);
+  // If it is refused, it is sent again later.
+  else sendMessage(words);
+};
+
 const join = () => {
   me.joined = Date.now();
   for (const room of me.rooms) sendMessage(`joins ${room}`);
@@ -45,9 +53,15 @@ const chatLines = {
   delivered: (rest) => {
     const blank = rest.indexOf(" "), text = rest.slice(blank + 1);
     if (pending.delete(text)) resendable.set(text, Date.now());
+    // Another tab with the same name has left, which removes this one from its rooms too.
+    else if (new RegExp(`^${me.at} \\S+ ${me.name} (quits|leaves|becomes)`, "i").test(rest)) chatLines.up();
     (next ?? rooms).delivered(Number(rest.slice(0, blank)), text, isPast);
   },
   down: (id) => (next ?? rooms).down(Number(id)),
+  gap: (rest) => {
+    const [server, count] = rest.split(" ");
+    if (!isPast) markGap(`${count} messages of server ${server} are missing`);
+  },
   // A restarted server does not know who is present. Several often start together.
   up: () => {
     if (!isPast) announces ??= setTimeout(() => {
@@ -59,11 +73,17 @@ const chatLines = {
   alive: () => {
     isPast = false;
     next.follow(rooms);
+    carryNotes(rooms, next);
     [rooms, next] = [next, null];
-    pending = new Set([...resendable.keys(), ...pending].filter((text) => /^\S+ \S+ tells /.test(text)));
+    const since = continuity.endReplay();
+    if (since !== null) markGap(`Reconnected: messages since ${new Date(since).toTimeString().slice(0, 5)} may be missing`);
+    const texts = [...resendable.keys(), ...pending].filter((text) => /^\S+ \S+ tells /.test(text));
+    pending = new Set(texts);
     resendable.clear();
-    resend();
+    refused = false;
+    // The joins come first, so that other clients know that the texts may be copies.
     join();
+    texts.forEach(sendText);
     unsaid.splice(0).forEach((words) => sendMessage(words));
   },
 };
@@ -76,7 +96,9 @@ const enter = (server) => {
   me.at = order.find((id) => now.servers[id]?.status === "up") ?? server;
   next = new Rooms();
   isPast = true;
+  continuity.beginReplay();
   const own = stream = openStream(`client/${me.at}`, (data) => {
+    continuity.push(data);
     if (!isPast) for (const [text, at] of resendable) if (at < Date.now() - KEEP) resendable.delete(text);
     // Later replies only show that the server responds.
     if (!isPast && data.startsWith("alive ")) return refused && resend();
@@ -101,8 +123,9 @@ const person = (name, server) => {
   return shown;
 };
 
-const chatLine = ({ time, name, server, verb, said: text, to }) => {
+const chatLine = ({ time, name, server, verb, said: text, to, note }) => {
   const clock = make("time", {}, time ? new Date(time).toTimeString().slice(0, 5) : "");
+  if (note) return make("li", { className: note }, clock, said(text));
   const action = verb === "tells" && name && text.startsWith("/me ");
   if (verb === "tells" && name && text.startsWith("/notice ")) return make("li", { className: "aside" }, clock, person(name, server), said(text.slice(8)));
   if (verb === "tells" && !action) return make("li", {}, clock, person(name, server), said(text));
@@ -133,9 +156,11 @@ const showChat = () => {
 };
 
 const enterRoom = (name) => {
+  openChat();
   me.room = name;
   if (!me.rooms.has(name)) {
     me.rooms.add(name);
+    markEarlierGap(rooms.enter(name));
     sendMessage(`joins ${name}`);
   }
   chatChanged = true;
@@ -149,25 +174,21 @@ const openChat = () => {
   enter(selected);
 };
 
+const closeChat = () => {
+  stream();
+  stream = null;
+  isPast = true;
+};
+
 const listenChat = () => {
-  $("my-name").addEventListener("change", async () => {
-    const name = $("my-name").value.trim();
-    if (!NAME.test(name)) {
-      showNotice("A name is 1 to 24 letters (a-z), digits, _ or -, and begins with a letter or _");
-    } else if (name !== me.name && await sendMessage(`becomes ${name}`)) {
-      me.name = name;
-    }
-  });
+  $("my-name").addEventListener("change", () => changeName($("my-name").value.trim()));
   $("entrance").addEventListener("change", async () => {
     await sendMessage("quits");
     enter(Number($("entrance").value));
   });
   $("join").addEventListener("submit", (event) => {
     event.preventDefault();
-    const name = `#${$("new-room").value.trim().toLowerCase().replace(/^#/, "")}`;
-    if (!ROOM.test(name)) return showNotice("A room is # and 1 to 32 letters (a-z), digits, _ or -");
-    $("new-room").value = "";
-    enterRoom(name);
+    if (joinRoom($("new-room").value)) $("new-room").value = "";
   });
   $("tell").addEventListener("submit", (event) => {
     event.preventDefault();
@@ -175,10 +196,7 @@ const listenChat = () => {
     if (!text) return;
     if (!isSaid(text)) return showNotice("A text is at most 4096 bytes, without control characters");
     $("my-words").value = "";
-    const words = `tells ${me.room} ${text}`;
-    if (isPast) unsaid.push(words);
-    // If it is refused, it is sent again later.
-    else sendMessage(words);
+    handleChatInput(text);
   });
   setInterval(() => { if (stream && !isPast && Date.now() - me.spoke > IDLE) join(); }, 30_000);
   addEventListener("pagehide", () => { if (stream) sendMessage("quits", true); });
