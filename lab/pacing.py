@@ -28,12 +28,16 @@ MOST_RUNNABLE = 8
 
 
 class Turn(object):
-    """One run's share of the machine. Unless it is `paced`, it begins whatever the load."""
+    """One run's share of the machine. Unless it is `paced`, it only waits for others to start."""
 
     def __init__(self, alone=False, paced=True):    # type: (bool, bool) -> None
         self.alone = alone
         self.paced = paced
         self.granted = threading.Event()
+        self.meter = None   # type: Meter | None
+
+    def is_starting(self):      # type: () -> bool
+        return not (self.meter and self.meter.has_begun)
 
 
 class Admission(object):
@@ -59,12 +63,16 @@ class Admission(object):
         is_crowded_out = self.used < FAIR_SHARE * self.cpus and self.runnable < MOST_RUNNABLE * self.cpus
         return len(self.running) < self.most and (is_light or is_crowded_out)
 
+    def can_start(self):    # type: () -> bool
+        """Starting is the costly part of a run, so runs that all started together would starve each other."""
+        return sum(turn.is_starting() for turn in self.running) < self.cpus
+
     def grant(self, is_tick):   # type: (bool) -> None
         """Grants the turns that are not paced, and on a tick one that is. Nothing overtakes a turn alone."""
         for turn in list(self.waiting):
             if self.running and (turn.alone or self.running[0].alone or len(self.running) >= self.limit):
                 return
-            if not turn.paced or is_tick and self.has_room():
+            if (is_tick and self.has_room()) if turn.paced else self.can_start():
                 is_tick = is_tick and not turn.paced
                 self.waiting.remove(turn)
                 self.running.append(turn)
@@ -149,7 +157,7 @@ class Pacer(object):
         while not turn.granted.wait(0.5) and not stopping.is_set():
             pass
         with self.lock:
-            meter = case.meter = Meter(now())
+            meter = case.meter = turn.meter = Meter(now())
             self.meters.append(meter)
         try:
             if not stopping.is_set():

@@ -166,6 +166,15 @@ class Pacing(unittest.TestCase):
         self.assertLessEqual(self.admitted(lambda runs: (min(2, 3 * runs), max(0, 3 * runs - 2))), 4)
         self.assertIn(self.admitted(lambda runs: (0.03 * runs, 0.5 * runs)), range(15, 30))
 
+    def test_with_jobs_only_one_run_for_each_core_is_starting(self):
+        admission = Admission(1, 5, 2)
+        admission.waiting = [Turn(paced=False) for _ in range(9)]
+        for wanted in (2, 4, 5, 5):
+            admission.grant(is_tick=True)
+            self.assertEqual(len(admission.running), wanted)
+            for turn in admission.running:
+                turn.meter = Run().meter
+
     def test_turns_keep_the_limit_and_none_overtakes_or_joins_one_alone(self):
         for seed in range(200):
             draw = random.Random(seed)
