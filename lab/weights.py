@@ -4,6 +4,7 @@ import sys
 
 import guarantees
 from checks import exercises
+from grader_output import print_text
 from handed_in import lines_of
 from texts import label
 
@@ -39,27 +40,32 @@ def parse(lines, names):    # type: (list[str], list[str]) -> dict[str, float]
 
 
 def read(path, runs):   # type: (str, list[SubmissionCase]) -> dict[str, float]
-    """Ends the grader unless the scripts of these runs can judge every guarantee that has points."""
-    where = "grading.py: --weights %s: " % label(path)
+    """Ends the grader if the file is unusable."""
+    try:
+        return for_scripts(lines_of(path), runs)
+    except EnvironmentError as error:
+        reason = "%s: expected a text file" % error.strerror
+    except ValueError as error:
+        reason = error.args[0]
+    print_text(u"grading.py: --weights %s: %s" % (label(path), reason), 2)
+    sys.exit(1)
+
+
+def for_scripts(lines, runs):   # type: (list[str], list[SubmissionCase]) -> dict[str, float]
+    """Raises ValueError unless the scripts of these runs can judge every guarantee that has points."""
     names = []      # type: list[str]
     tested = set()  # type: set[str]
     for run in runs:
         script = guarantees.script_of(run)
         if not script:
-            sys.exit("%s%s is a written case: expected --seeds, or scripts that begin with `# check: LAB`"
-                     % (where, run.label))
+            raise ValueError("%s is a written case: expected --seeds, or scripts that begin with `# check: LAB`"
+                             % run.label)
         names += [name for name in exercises.names(script.lab) if name not in names]
         tested.update(script.tested)
-    try:
-        weights = parse(lines_of(path), names)
-    except EnvironmentError as error:
-        sys.exit("%s%s: expected a text file" % (where, error.strerror))
-    except ValueError as error:
-        sys.exit(where + error.args[0])
+    weights = parse(lines, names)
     untested = [name for name in names if weights.get(name) and name not in tested]
     if untested:
-        sys.exit("%sno script tests %s: run more seeds or faults, or give no points for that"
-                 % (where, ", ".join(untested)))
+        raise ValueError("no script tests %s: run more seeds or faults, or remove those points" % ", ".join(untested))
     return weights
 
 

@@ -156,6 +156,8 @@ class Reports(Bench):
         self.assertEqual(self.column("points"), ["3", "0.3", "0"])
 
     def test_weights_that_cannot_be_judged_are_refused(self):
+        self.write("weights", b"st\xc3\xa4rts 1\n")
+        self.assertIn(b"line 1: st\xc3\xa4rts 1: expected one of builds, starts", self.mark(self.weighted))
         self.write("weights", "durability 1\n")
         self.assertIn(b"no script tests durability", self.mark(self.weighted))
         self.assertIn(b"cannot be combined", self.mark(self.weighted, "--fail-fast"))
