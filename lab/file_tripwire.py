@@ -85,12 +85,12 @@ def checked(result):    # type: (int) -> int
 
 class FileTripwire(object):
     def __init__(self, pid, tree, folder, since, place=None):
-        # type: (int, process_tree.ProcessTree, str, float, int | None) -> None
+        # type: (int, process_tree.ProcessTree, bytes | str, float, int | None) -> None
         """Watches what has been written since that time of day, which leaves out the server's code. `place` selects
         one file, counting cyclically from 1, since otherwise the file that is written first would shield the rest."""
         self.pid = pid
         self.tree = tree
-        self.folder = getattr(os, "fsencode", str)(folder)
+        self.folder = folder if isinstance(folder, bytes) else os.fsencode(folder)
         self.since = since
         self.place = place
         self.descriptors = []   # type: list[int]  # one for each process group, since a descriptor has one owner
