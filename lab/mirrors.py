@@ -1,7 +1,7 @@
 """Makes the ports of each server appear in the networks of the others. Python 2.7 and 3.
 
 A *mirror* is a socket of ours, bound to the same address and port as a socket of another server. So the port is
-taken, as it would be on one machine. A TCP mirror also listens.
+taken, as it would be on one machine. A TCP mirror also listens, but ignores callers while the link is cut.
 """
 import errno
 import os
@@ -13,6 +13,15 @@ import socket_table
 from socket_table import TCP, UDP
 
 BACKLOG = 1024      # connections that wait at a mirror; the kernel makes further ones try again
+IP_MINTTL, IPV6_MINHOPCOUNT = 21, 73    # from the system headers in.h and in6.h
+
+
+def ignore_packets(receiver, is_on):    # type: (socket.socket, bool) -> None
+    """Demands a higher TTL than packets start with. Unlike a filter on a TCP socket, that needs no privilege."""
+    least = 255 if is_on else 0
+    receiver.setsockopt(socket.IPPROTO_IP, IP_MINTTL, least)
+    if receiver.family == socket.AF_INET6:
+        receiver.setsockopt(socket.IPPROTO_IPV6, IPV6_MINHOPCOUNT, least)
 
 
 def begin_connection(far, destination, source=None):
@@ -107,10 +116,11 @@ class PrivateNode(namespaces.Network, Node):
 class Mirror(object):
     """Stands for a port of `owner` in the network `node`. Raises EADDRINUSE if the port is taken there."""
 
-    def __init__(self, port, node, owner):  # type: (socket_table.Port, Node, Node) -> None
+    def __init__(self, port, node, owner, is_cut):  # type: (socket_table.Port, Node, Node, bool) -> None
         self.port = port
         self.node = node
         self.owner = owner
+        self.is_silent = False
         self.listens = port.kind == TCP
         self.socket = node.open(port.family, port.kind)
         self.inode = os.fstat(self.socket.fileno()).st_ino
@@ -118,6 +128,8 @@ class Mirror(object):
             if port.family == socket.AF_INET6:
                 self.socket.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, port.ipv6_only)
             if port.kind == TCP:
+                if is_cut:
+                    self.fall_silent()
                 self.bind_tcp()
             else:
                 self.bind_udp()
@@ -128,6 +140,32 @@ class Mirror(object):
     def is_served(self):    # type: () -> bool
         """Whether the owner still has the port."""
         return self.port in self.owner.shown_to(self.node)
+
+    def fall_silent(self):      # type: () -> None
+        ignore_packets(self.socket, True)
+        self.is_silent = True
+
+    def answer_again(self):     # type: () -> list[tuple[socket.socket, tuple[str, int]]]
+        """Ends the silence. Returns a connection to each caller that still waits, as `accept` would.
+
+        A caller's kernel retries at doubling intervals, which would add up to a minute to a cut. So we dial the
+        caller from the mirror's port, and TCP joins the two attempts (simultaneous open).
+        """
+        ignore_packets(self.socket, False)
+        self.is_silent = False
+        self.set(socket.SO_REUSEPORT, True)
+        answered = []
+        for caller, dialled in self.node.table.callers(self.port):
+            source = (caller.address, caller.number)
+            near = self.node.open(caller.family, TCP)
+            near.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+            has_begun = begin_connection(near, source, (dialled, self.port.number))
+            if has_begun and not near.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
+                answered.append((near, source))
+            else:
+                near.close()    # the caller has just retried, or given up
+        self.set(socket.SO_REUSEPORT, False)
+        return answered
 
     def bind_tcp(self):     # type: () -> None
         self.set(socket.SO_REUSEADDR, True)     # the connections of an earlier mirror may still be there

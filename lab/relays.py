@@ -130,6 +130,9 @@ class BaseRelays(object):
             self.apply_cuts()
 
     def apply_cuts(self):   # type: () -> None
+        for node in self.nodes.values():
+            for mirror in node.mirrors.values():
+                self.streams.apply_cuts(mirror)
         self.update_mirrors()
         for direction in self.streams.directions.values():
             self.streams.watch(direction)
@@ -294,7 +297,7 @@ class BaseRelays(object):
                     self.remove(mirror)
             for port in set(wanted).difference(node.mirrors):
                 try:
-                    self.add(mirrors.Mirror(port, node, wanted[port]))
+                    self.add(mirrors.Mirror(port, node, wanted[port], self.streams.is_cut((node.pid, wanted[port].pid))))
                 except EnvironmentError as error:
                     if error.errno != errno.EADDRINUSE:
                         raise
@@ -305,8 +308,7 @@ class BaseRelays(object):
 
     def wanted_mirrors(self, node):     # type: (mirrors.Node) -> dict[socket_table.Port, mirrors.Node]
         """Returns the ports of the other servers, each with its owner. A death behind a cut goes unnoticed."""
-        wanted = {port: mirror.owner for port, mirror in node.mirrors.items()
-                  if mirror.listens and (mirror.owner.pid, node.pid) in self.cuts}
+        wanted = {port: mirror.owner for port, mirror in node.mirrors.items() if mirror.is_silent}
         for owner in self.nodes.values():
             if owner is not node:
                 wanted.update(dict.fromkeys(owner.shown_to(node), owner))

@@ -14,7 +14,7 @@ import namespaces
 # From the system headers netlink.h, sock_diag.h, inet_diag.h and tcp_states.h.
 SOCK_DIAG, DUMP, ERROR, DONE = 4, 0x301, 2, 3
 TCP_OF_ALL_FAMILIES, BY_FAMILY = 18, 20
-LISTENING, ANY_STATE = 1 << 10, 0xfff
+CONNECTING, LISTENING, ANY_STATE = 1 << 2, 1 << 10, 0xfff
 IPV6_ONLY = struct.pack("=HHB", 5, 11, 1)   # the attribute INET_DIAG_SKV6ONLY, if it is set
 HEADER_BYTES = 16
 INODE_AT, ATTRIBUTES_AT = 68, 72    # in an inet_diag_msg
@@ -29,6 +29,7 @@ def request(kind, body):    # type: (int, bytes) -> bytes
     return struct.pack("=IHH8x", HEADER_BYTES + len(body), kind, DUMP) + body
 
 
+ATTEMPTS = request(TCP_OF_ALL_FAMILIES, struct.pack("=52xI4x", CONNECTING))
 CONNECTIONS = request(TCP_OF_ALL_FAMILIES, struct.pack("=52xI4x", ANY_STATE & ~LISTENING))
 
 
@@ -78,6 +79,17 @@ class SocketTable(object):
         ends = {frozenset(struct.unpack_from("!4xHH", record)) for record in records(self.ask(CONNECTIONS))}
         return sum(number in ports for ports in ends)
 
+    def callers(self, port):    # type: (Port) -> list[tuple[Port, str]]
+        """Returns the sockets that are trying to connect to a port, each with the address that it has dialled."""
+        found = []
+        for record in records(self.ask(ATTEMPTS)):
+            caller = parse(TCP, record)[1]
+            number, packed = struct.unpack_from("!6xH16x16s", record)
+            dialled = socket.inet_ntop(caller.family, packed[:4] if caller.family == socket.AF_INET else packed)
+            if number == port.number and unmapped(port.address) in ("0.0.0.0", "::", unmapped(dialled)):
+                found.append((caller, dialled))
+        return found
+
     def ask(self, question):    # type: (bytes) -> bytes
         self.netlink.send(question)
         answer = b""
@@ -98,6 +110,10 @@ def check_support():    # type: () -> None
         raise OSError(errno.ENOSYS, "sock_diag: " + os.strerror(errno.ENOSYS))
     with contextlib.closing(SocketTable()) as table:
         table.ports(TCP)
+
+
+def unmapped(address):  # type: (str) -> str
+    return address.replace("::ffff:", "")
 
 
 def records(answer):    # type: (bytes) -> list[bytes]

@@ -3,7 +3,6 @@
 For each connection that a mirror accepts, a second one is made to the server behind it, and bytes are copied
 between the two. A direction that is cut is neither read nor written: its bytes wait in the sockets, as they do
 while a cable is unplugged. One that is held keeps its first message in its buffer, and the rest waits likewise.
-In both cases new connections are accepted and wait, as they do for a paused server, since a refusal would be a message.
 """
 import collections
 import errno
@@ -29,10 +28,11 @@ def reset(connection):  # type: (socket.socket) -> None
 class Call(object):
     """A connection that a mirror has accepted, until the server behind the mirror has it too."""
 
-    def __init__(self, mirror):     # type: (mirrors.Mirror) -> None
+    def __init__(self, mirror, near, source):   # type: (mirrors.Mirror, socket.socket, tuple[str, int]) -> None
         self.mirror = mirror
-        self.near, self.source = mirror.socket.accept()
+        self.near, self.source = near, source
         namespaces.close_on_exec(self.near.fileno())
+        mirrors.ignore_packets(near, False)     # it inherits that if a cut began during its handshake
         self.near.setblocking(False)
         self.far = None     # type: socket.socket | None
 
@@ -88,13 +88,26 @@ class Streams(object):
         # mirrors.BACKLOG before it is reset.
         self.calls = {}     # type: dict[tuple[int, int, int], collections.deque[Call]]
 
-    def accept(self, mirror):   # type: (mirrors.Mirror) -> None
+    def add_call(self, call):   # type: (Call) -> None
+        mirror = call.mirror
         queue = self.calls.setdefault((mirror.node.pid, mirror.owner.pid, mirror.port.number), collections.deque())
+        if len(queue) < mirrors.BACKLOG:
+            queue.append(call)
+        else:
+            reset(call.near)
+
+    def apply_cuts(self, mirror):   # type: (mirrors.Mirror) -> None
+        is_cut = self.is_cut((mirror.node.pid, mirror.owner.pid))
+        if is_cut and mirror.listens:
+            mirror.fall_silent()
+        elif mirror.is_silent:
+            for near, source in mirror.answer_again():
+                self.add_call(Call(mirror, near, source))
+
+    def accept(self, mirror):   # type: (mirrors.Mirror) -> None
         try:
             for _ in range(mirrors.BACKLOG):
-                queue.append(Call(mirror))
-                if len(queue) > mirrors.BACKLOG:
-                    reset(queue.pop().near)
+                self.add_call(Call(mirror, *mirror.socket.accept()))
         except EnvironmentError as error:
             if error.errno not in (errno.EAGAIN, errno.ECONNABORTED):
                 raise

@@ -33,7 +33,8 @@ async def listen(own_id: int, on_line: Callable[[str], None]) -> None:
 async def greet(own_id: int) -> None:
     """Sends one line to each running peer with a lower id. TODO: replace this with your own links."""
     for peer in range(own_id):
-        with contextlib.suppress(OSError):  # a peer that is down refuses the connection
-            _, writer = await asyncio.open_connection(*address(peer))
+        # A peer that is down refuses the connection, and one behind a cut does not answer.
+        with contextlib.suppress(OSError, asyncio.TimeoutError):
+            _, writer = await asyncio.wait_for(asyncio.open_connection(*address(peer)), 0.2)
             writer.write(f"hello {own_id}\n".encode())
             writer.close()

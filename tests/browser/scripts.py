@@ -140,7 +140,8 @@ class OurServers(unittest.TestCase):
 
     def test_a_cut_that_is_impossible_ends_the_script(self):
         hooks = new_folder()
-        (hooks / "sitecustomize.py").write_text("import ctypes\nctypes.CDLL.unshare = None\n")
+        (hooks / "sitecustomize.py").write_text("import ctypes, socket\nctypes.CDLL.unshare = None\n"
+                                                "del socket.AF_NETLINK\n")
         with mock.patch.dict(os.environ, PYTHONPATH=str(hooks)):
             replay = Replay("0 cut 1; 0 start 2 10000").read()
         self.assertEqual(replay.events("done"), [(-1, "line 1: 0 cut 1"), (-1, "the script has failed")])

@@ -27,7 +27,7 @@ import unprivileged
 # Bugs that depend on no race, each with a seed that shows it early.
 PINNED = {
     "chain": {"stable_history_not_copied": 8, "delete_not_applied": 9, "never_acknowledges": 6, "no_resending": 5,
-              "new_tail_does_not_ack": 0},
+              "new_tail_does_not_ack": 0, "head_acks_early": 8},
     "chat": {"dials_once": 0, "no_timeout": 5, "suspected_for_good": 4, "queues_for_the_dead": 3,
              "equal_texts_dropped": 0, "silent_peer_returns": 3, "blocking_sends": 5, "half_message_logged": 2,
              "strangers_fill_the_pool": 3},
@@ -38,14 +38,9 @@ PINNED = {
               "id_for_slot": 9, "promises_ignored": 8, "ballot_reused_after_restart": 1,
               "answers_to_an_earlier_life": 3, "file_overwritten": 0, "half_record_not_skipped": 4},
 }
-# Bugs whose pinned seeds show them through a cut or a hold.
-BY_LINK_FAULTS = {
-    "chain": {"head_acks_early": 0},
-    "chat": {"blocking_sends": 5, "half_message_logged": 2},
-    "commit": {},
-    "paxos": {"promises_ignored": 8, "ballot_reused_after_restart": 1, "answers_to_an_earlier_life": 1,
-              "promise_stored_late": 8},
-}
+# The pinned bugs that their seeds show through a cut or a hold.
+BY_LINK_FAULTS = {"head_acks_early", "blocking_sends", "half_message_logged", "promises_ignored",
+                  "ballot_reused_after_restart", "answers_to_an_earlier_life"}
 
 
 def grade(lab, bugs, *options):
@@ -115,7 +110,7 @@ def check(options, passed_on):
             return list(pool.map(lambda lab: all_correct(lab, *grade(lab, [None], "--reference", *given)), labs))
         if options.check == "proxied":
             found = [pool.submit(is_found, lab, bug, *given, f"--seeds={seed}..{seed + 1}")
-                     for lab in labs for bug, seed in BY_LINK_FAULTS[lab].items()]
+                     for lab in labs for bug, seed in PINNED[lab].items() if bug in BY_LINK_FAULTS]
             passed = [pool.submit(passes_every_fault, lab, *given) for lab in labs]
             return [each.result() for each in found + passed]
         if options.check == "saved":

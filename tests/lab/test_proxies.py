@@ -11,6 +11,7 @@ from test_faults import BOTH_WAYS, HOST, LIMIT, error_of, eventually, in_child
 
 import address_book
 import datagram_proxies
+import namespaces
 import port_pool
 import proxies
 import relays
@@ -50,6 +51,17 @@ class Grid(object):
         made.connect(self.address(pid, peer))
         return made
 
+    def begin_call(self, pid, peer):
+        made = self.open(pid, TCP)
+        made.setblocking(False)
+        made.connect_ex(self.address(pid, peer))
+        made.settimeout(LIMIT)
+        return made
+
+    def answered(self, calls):
+        self.settle()
+        return select.select([], calls, [], 0)[1]
+
     def settle(self):
         for _ in ("accept", "read"):
             with self.relays.lock:
@@ -74,34 +86,35 @@ class Links(object):
             self.assertEqual(one.recv(1), b"")
 
     @in_child
-    def test_a_cut_is_silent_and_calls_arrive_in_order_after_it(self):
+    def test_calls_get_no_answer_during_a_cut_and_complete_when_it_heals(self):
         grid = self.grid()
         listener = grid.listen(0, TCP)
         for pairs in (BOTH_WAYS, [(0, 1)], [(1, 0)]):
             grid.relays.cut(pairs)
-            calls = [grid.dial(1, 0) for _ in range(3)]
-            for number, call in enumerate(calls):
-                call.sendall(b"%d" % number)
-            self.assertTrue(all(map(grid.is_silent, [listener] + calls)))
-            grid.dial(2, 0).sendall(b"x")
-            self.assertEqual(listener.accept()[0].recv(1), b"x")
+            calls = [grid.begin_call(1, 0) for _ in range(3)]
+            self.assertEqual(grid.answered(calls), [])
+            calls.pop().close()
+            grid.dial(2, 0).sendall(b"2")
+            self.assertEqual(listener.accept()[0].recv(1), b"2")
             grid.relays.heal(pairs)
-            self.assertEqual([listener.accept()[0].recv(1) for _ in calls], [b"0", b"1", b"2"])
+            self.assertEqual(grid.answered(calls), calls)
+            for call in calls:
+                call.sendall(b"1")
+            self.assertEqual([listener.accept()[0].recv(1) for _ in calls], [b"1"] * 2)
+            self.assertTrue(grid.is_silent(listener))
 
     @in_child
-    def test_a_death_behind_a_cut_is_silent_and_the_next_life_gets_no_old_call(self):
+    def test_a_death_behind_a_cut_shows_only_when_it_heals(self):
         grid = self.grid()
         listener = grid.listen(0, TCP)
         grid.relays.cut(BOTH_WAYS)
-        calls = [grid.dial(1, 0)]
         listener.close()
         grid.relays.refresh()
-        calls.append(grid.dial(1, 0))
-        self.assertTrue(all(map(grid.is_silent, calls)))
-        listener = grid.listen(0, TCP)
+        call = grid.begin_call(1, 0)
+        self.assertEqual(grid.answered([call]), [])
         grid.relays.heal(BOTH_WAYS)
-        self.assertEqual([error_of(call.recv, 1) for call in calls], [errno.ECONNRESET] * 2)
-        self.assertTrue(grid.is_silent(listener))
+        self.assertEqual(error_of(call.recv, 1), errno.ECONNRESET)
+        self.assertEqual(error_of(grid.dial, 1, 0), errno.ECONNREFUSED)
 
     @in_child
     def test_datagrams_follow_a_model_under_random_faults_and_restarts(self):
@@ -171,6 +184,7 @@ class InNamespaces(Links, unittest.TestCase):
 
 class BehindProxies(Links, unittest.TestCase):
     def grid(self):
+        namespaces.unshare(namespaces.NEW_USER)     # which has no privileges in this network
         return Grid(proxies.Proxies)
 
     @in_child
