@@ -24,7 +24,9 @@ def listen(port):
 %s
 link = listen(own)
 for port in ports[:me]:
-    socket().connect_ex(("127.0.0.1", port))
+    call = socket()
+    call.settimeout(0.2)
+    call.connect_ex(("127.0.0.1", port))
 master = listen(int(sys.argv[3])).accept()[0]
 for line in master.makefile():
     if line.startswith("msg"):
