@@ -103,7 +103,8 @@ class Chain(Master):
                 if kind in (b"ack", b"resp", b"snapshot", b"status", b"error"):
                     self.handle_reply(server, kind, rest.strip(BLANKS))
                 if line and kind not in (b"ack", b"resp", b"snapshot", b"status"):
-                    self.fail(b"Invalid Response: " + line)
+                    self.fail(b"Invalid Response: " + line,
+                              "expected `ack ...`, `resp ...` or `snapshot ...` from server %d" % server.pid)
 
     def handle_reply(self, server, kind, rest):
         self.replies[server.pid, kind] = rest

@@ -58,6 +58,10 @@ class Case(object):
         """Returns a case for another script and the same servers."""
         return Case(name, folder, folder, self.options)
 
+    def title(self):    # type: () -> str
+        """Names the run in a message that may appear among the results of other submissions."""
+        return self.label
+
     def servers(self):
         return HERE
 

@@ -108,7 +108,8 @@ def table(results, shares):     # type: (list[Result], dict[str, str]) -> list[s
     rows = [("guarantee", "points" if shares else "", "result")]
     for name, text in texts.items():
         if text == HELD and name != BUILDS:
-            text += " in %d of %d cases" % (sum(each.guarantees.get(name) == HELD for each in results), len(results))
+            tested = sum(each.guarantees.get(name) == HELD for each in results)
+            text += " (tested in %d of %d cases)" % (tested, len(results))
         elif text == NOT_JUDGED:
             text += ": " + why_not_judged(results)
         rows.append((name, shares.get(name, ""), text))

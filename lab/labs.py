@@ -136,7 +136,8 @@ class Commit(Master):
             self.steps.clear()
             self.debug(b"server %d: %s" % (server.pid, line))
         else:
-            self.fail(b"Invalid Response: " + line)
+            self.fail(b"Invalid Response: " + line,
+                      "expected `ack commit`, `ack abort`, `coordinator ID` or `resp URL` from server %d" % server.pid)
         self.awaits_ack = False
 
     def receive(self, until):

@@ -428,6 +428,8 @@ class Master(object):
     def start_failed(self, pid):
         """Notes a server that did not start. If it was the first, the others would only fail alike."""
         self.journal.record(journal.NO_START)
+        if self.spawned == 1 and pid not in self.servers:   # it has exited, and had no peer that could be late
+            self.journal.record(journal.UNSAFE)
         self.lost.add(pid)
         self.aborted = self.options.fail_fast and self.spawned == 1
 
@@ -559,9 +561,11 @@ class Master(object):
                 # A line of another kind may refuse an earlier broadcast. If there was none, it is
                 # the answer to this request.
                 refused = connection.broadcasts
-                self.fail(b"Invalid Response: " + line, "" if not refused or not refused[0] else
-                          "it refuses %s line %d" % ("a broadcast since" if refused[1:] else "the broadcast in",
-                                                     refused[0]))
+                hint = "expected `%s ...` from server %d" % (kind.decode("ascii"), pid)
+                if refused and refused[0] and kind_of(line) == b"error":
+                    hint = "it refuses %s line %d" % ("a broadcast since" if refused[1:] else "the broadcast in",
+                                                      refused[0])
+                self.fail(b"Invalid Response: " + line, hint)
                 if not refused:
                     return None
                 connection.broadcasts = refused[1:]

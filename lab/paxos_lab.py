@@ -119,7 +119,8 @@ class Paxos(Master):
         elif re.match(br"chatLog(\s|\Z)", line):
             self.logs[server.pid] = line
         elif line.strip():
-            self.fail(b"Invalid Response: " + line)
+            self.fail(b"Invalid Response: " + line,
+                      "expected `ack ID SLOT` or `chatLog ...` from server %d" % server.pid)
 
     def wait(self, condition, until):
         """Waits for `condition()` while handling what arrives. Returns False after `until`."""

@@ -65,6 +65,6 @@ def run_until_judged(case, attempt, stopping):      # type: (Case, Callable[[Tur
         if runs >= RUNS and blames_machine and not spins:
             case.withhold_verdict("the machine was overloaded in %d runs, and in the last %s" % (runs, reason))
             return
-        print_text(u"grading.py: the machine was overloaded, so %s runs again: %s" % (case.label, reason), 2)
+        print_text(u"grading.py: the machine was overloaded, so %s runs again: %s" % (case.title(), reason), 2)
         case.linger = LINGER if runs == RUNS - 1 and meter.is_busy() and not spins else 0
         turn = Turn(alone=spins or runs >= RUNS - 1 and not blames_machine)

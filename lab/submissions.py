@@ -231,6 +231,9 @@ class SubmissionCase(Case):
     def excuse(self, error):    # type: (Exception) -> None
         self.submission.unmarked = why(error)
 
+    def title(self):    # type: () -> str
+        return u"%s's %s" % (self.submission.name, "probe" if self.ports == PROBE else self.label)
+
     def servers(self):
         return self.submission.path
 
@@ -346,7 +349,9 @@ class SubmissionCase(Case):
         if failure:
             raise NotRun(failure)
         if self.ports == PROBE:
-            self.faults = [] if told.bypass == b"" else [shown(told.bypass or b"its probe did not end")]
+            reason = b"a server did not start" if told.failed_start else told.bypass or b"its probe did not end"
+            self.faults = [] if told.bypass == b"" else [shown(reason)]
+            self.is_conclusive = told.is_unsafe
             return
         if status == sandbox.EXCEEDED:
             self.is_conclusive = True
@@ -578,10 +583,11 @@ def show_failed_start(result):
     """Prints why a server did not start, unless an earlier case has. The output that is then missing says nothing."""
     words = frozenset(re.sub("[0-9]+", "", line) for line in result.stderr)
     first = result.submission.failed_starts.setdefault(words, result.name)
+    replay = [line for line in result.faults if line.startswith("replay: ")]
     if first == result.name:
-        show_faults([result.cause or result.faults[0]], result.stderr, result.timeline)
+        show_faults([result.cause or result.faults[0]] + replay, result.stderr, result.timeline)
     else:
-        show_faults([u"a server did not start, as in %s" % first], [])
+        show_faults([u"a server did not start, as in %s" % first] + replay, [])
 
 
 def run_cases(planned, points, options, sheet):

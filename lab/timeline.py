@@ -6,6 +6,7 @@ import collections
 import fcntl
 import functools
 import os
+import re
 import threading
 
 import texts
@@ -21,7 +22,8 @@ PRINTED = b"|"
 EVENT = b"*"
 ERROR = b"!"
 
-TEXT_BYTES = 1000       # longer texts are truncated
+TEXT_BYTES = 1000       # longer texts lose their middle
+PADDING = re.compile(b"(x{16})x{16}(?:x+|\xe2\x82\xac)*")     # of the texts of a `burst`
 STREAM_BYTES = 1 << 20  # how much of a stream is written in full
 TAIL_LINES = 20         # after that, how many of its lines are kept before each step or event
 
@@ -117,9 +119,15 @@ class Timeline(object):
 
     def entry(self, number, mark, text):    # type: (int | None, bytes, bytes) -> bytes
         who = b"master" if number is None else b"%s %d" % (b"line" if mark == STEP else b"server", number)
-        if len(text) > TEXT_BYTES:
-            text = text[:TEXT_BYTES] + b"... (%d bytes)" % len(text)
-        return b"%7.3f %-9s %s %s\n" % (now() - self.began, who, mark, texts.visible(text))
+        return b"%7.3f %-9s %s %s\n" % (now() - self.began, who, mark, texts.visible(shortened(text)))
+
+
+def shortened(text):    # type: (bytes) -> bytes
+    """Keeps the end of a long text, since that is where a log has its latest entries."""
+    short = PADDING.sub(br"\1...", text)
+    if len(short) > TEXT_BYTES:
+        short = short[:TEXT_BYTES // 2] + b" ... " + short[-TEXT_BYTES // 2:]
+    return text if short == text else short + b" (%d bytes)" % len(text)
 
 
 def gap(count):     # type: (int) -> list[bytes]

@@ -202,6 +202,13 @@ class ChatChecker(Checker):
         deadline.is_met = False
         return self.deadlines.miss(deadline, violation, self.now)
 
+    def truncation_hint(self, text):    # type: (str) -> str
+        intact = text.rstrip(u"\ufffd")     # the cut may have split a character
+        for sent in self.broadcasts:
+            if 0 < len(intact) < len(sent.text) and sent.text.startswith(intact):
+                return ": it is the beginning of a broadcast of %d bytes" % len(sent.text.encode("utf-8"))
+        return ""
+
     def identify(self, server, parts):      # type: (int, list[str]) -> list[Broadcast]
         """Returns the broadcasts in a log that was split at its commas."""
         log = []    # type: list[Broadcast]
@@ -211,8 +218,8 @@ class ChatChecker(Checker):
             end = at + 1 + (same[0].text.count(",") if same else 0)
             text = ",".join(parts[at:end])
             if not same or text != same[0].text:
-                raise Violation(NO_CREATION, "server %d has %s, a text of %d characters, which nobody broadcast"
-                                % (server, quoted(text), len(text)), is_safety=True)
+                raise Violation(NO_CREATION, "server %d has %s, a text of %d characters, which nobody broadcast%s"
+                                % (server, quoted(text), len(text), self.truncation_hint(text)), is_safety=True)
             if self.lives[server] not in same[0].audience:
                 raise Violation(EMPTY_START, "server %d has %s, which is older than its start"
                                 % (server, same[0].name()), is_safety=same[0].sender == server)

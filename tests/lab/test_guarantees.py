@@ -132,7 +132,7 @@ class Reports(Bench):
 
     def test_every_report_has_the_guarantees_and_saved_verdicts_can_be_weighted(self):
         said = self.mark(*["--report=" + self.path("report." + kind) for kind in ("csv", "json", "xml")])
-        self.assertTrue(re.search(b"\nstarts +held in 1 of 1 cases\nconformance +violated in one\n", said), said)
+        self.assertIn(b"\nstarts held (tested in 1 of 1 cases)\nconformance violated in one\n", re.sub(b" +", b" ", said))
         self.assertEqual(self.column("points"), ["1", "0", "0"])
         self.assertEqual(self.column("builds"), [HELD, HELD, VIOLATED])
         by_case, overall = [HELD, VIOLATED, NOT_JUDGED], [HELD, "violated in one", NOT_JUDGED]

@@ -11,12 +11,13 @@ import texts
 from master_base import Master
 from master_commands import Command
 from master_connection import Connection
-from master_errors import Disconnected, LabError, TimedOut
+from master_errors import AlreadyReported, Disconnected, LabError, TimedOut
 from master_servers import Server
 from master_signals import Signals
 from master_waits import now
 
 from checks.answers import Answers
+from checks.exercises import STARTS
 from checks.model import CONFORMANCE, Checker, Step, Violation
 
 MYPY = False
@@ -53,6 +54,9 @@ class Checked(Master):
         self.line = b""
         self.step = checker.previous
         self.has_failed = False
+        self.has_had_fault = False
+        self.is_waiting = False     # for the turn of the current line
+        self.error_violates = CONFORMANCE
         self.quiet_at = 0.0     # when the last step has had its time
         self.end_of_run = self.deadline
         # The replies to the read that is under way.
@@ -88,13 +92,23 @@ class Checked(Master):
                               " the line `# check`")
         if command.verb not in ("sleep", "start", "add_replica"):   # these have their own limits
             self.deadline = min(self.end_of_run, now() + STEP_LIMIT)
+        self.is_waiting = True
         super(Checked, self).before(command)
         self.await_turn(self.step)
         self.check_running()
         self.check_answers()
+        if self.has_failed:
+            raise AlreadyReported(b"Master or testcase error!")
+        self.is_waiting = False
+        self.has_had_fault |= bool(self.step.fault)
         self.checker.now = now()
         self.checker.attempt = 0
         self.checker.apply(self.step)
+
+    def start_failed(self, pid):    # type: (int) -> None
+        super(Checked, self).start_failed(pid)
+        if not self.has_had_fault:
+            self.error_violates = STARTS
 
     def spawn(self, command):   # type: (Command) -> Server
         server = super(Checked, self).spawn(command)    # type: Server
@@ -185,7 +199,7 @@ class Checked(Master):
             super(Checked, self).fail(message, hint, status)
             return
         parts = [text, texts.label(encoded(hint))]
-        self.report(Violation(self.checker.liveness if text == "Timeout!" else CONFORMANCE, ": ".join(
+        self.report(Violation(self.checker.liveness if text == "Timeout!" else self.error_violates, ": ".join(
             part for part in parts if part not in ("", "Timeout!", "Master or testcase error!"))))
 
     def report(self, violation):    # type: (Violation) -> None
@@ -197,6 +211,8 @@ class Checked(Master):
         self.journal.record(journal.VIOLATION, "%d %s %s" % (self.at, violation.name, detail))
         if violation.is_safety:
             self.journal.record(journal.UNSAFE)
+        if self.is_waiting:
+            self.timeline.step(self.at, self.line + b" (not run: a check before it failed)")
         place = "line %d" % self.at if self.at else "the script"
         self.print_stderr("%s violates %s: %s" % (place, violation.name, detail))
 
