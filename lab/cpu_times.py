@@ -8,7 +8,7 @@ if MYPY:
 
 CLOCK_TICK = 1.0 / os.sysconf("SC_CLK_TCK")
 # Fields of /proc/PID/stat, counted from the one after the program's name.
-STATE, PARENT, SESSION, THREADS = 0, 1, 3, 17
+STATE, PARENT, SESSION, THREADS, START_TIME = 0, 1, 3, 17, 19
 OWN_TIMES, TIMES_WITH_CHILDREN = slice(11, 13), slice(11, 15)
 STEAL = 8   # a field of /proc/stat
 
@@ -23,6 +23,11 @@ class Tree(object):
         self.threads = {}   # type: dict[int, Thread]
         self.cpu_time = 0.0     # includes threads and processes that have ended
         self.is_stopped = False     # the root is suspended by a signal
+        self.births = []    # type: list[tuple[int, int, int]]  # start time, id and session of each process
+
+    def oldest_sessions(self, count):   # type: (int) -> set[int]
+        """Returns the sessions of so many of the oldest processes."""
+        return {session for _, _, session in sorted(self.births)[:count]}
 
 
 class ProcessTable(object):
@@ -49,6 +54,7 @@ class ProcessTable(object):
                 if fields:
                     tree.is_stopped |= pid == root and fields[STATE] == b"T"
                     tree.cpu_time += seconds(fields[TIMES_WITH_CHILDREN])
+                    tree.births.append((int(fields[START_TIME]), pid, int(fields[SESSION])))
                     tree.threads.update(self.threads(pid, fields))
         return trees
 
@@ -83,7 +89,7 @@ class ProcessTable(object):
         return seconds(fields[STEAL:STEAL + 1]) / os.sysconf("SC_NPROCESSORS_ONLN")
 
     def stat(self, task):   # type: (str) -> list[bytes]
-        return self.read(task + "/stat").rpartition(b")")[2].split(None, THREADS + 1)
+        return self.read(task + "/stat").rpartition(b")")[2].split(None, START_TIME + 1)
 
     def numbered(self, folder):     # type: (str) -> list[int]
         try:

@@ -34,6 +34,8 @@ KEPT_BYTES = 16 << 20   # how much of the beginning of standard error is kept, a
 class Case(object):
     """One run of one script."""
 
+    is_sandboxed = False
+
     def __init__(self, name, folder, kept, options):
         self.name, self.folder, self.kept, self.options = name, folder, kept, options
         self.label = texts.label(name)
@@ -141,6 +143,7 @@ class Case(object):
                 while master.poll() is None:
                     if self.meter and not self.meter.has_begun:
                         self.meter.root = master.pid
+                        self.meter.is_sandboxed = self.is_sandboxed
                         self.meter.has_begun = os.fstat(records.fileno()).st_size > 0
                     if stopping.is_set() or now() > until:
                         self.end(master)

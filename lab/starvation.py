@@ -40,6 +40,8 @@ class Meter(object):
 
     def __init__(self, time):   # type: (float) -> None
         self.root = 0           # the process from which all others descend, once it exists
+        self.is_sandboxed = False   # the root is a sandbox, whose first child opens the master's session
+        self.master_sessions = set()    # type: set[int]
         self.has_begun = False  # the master runs the script; until then, no deadline can be missed
         self.is_counting = False    # it had begun at the last snapshot
         self.threads = {}       # type: dict[int, Thread]
@@ -58,7 +60,8 @@ class Meter(object):
         return self.outside_delay.value > LIMIT and not self.had_busy_neighbour
 
     def spins(self):    # type: () -> bool
-        return any(excess > START_SECONDS for excess in self.excess.values())
+        """Leaves out the master, since relaying a connection costs it far more than it costs a server."""
+        return any(self.excess[session] > START_SECONDS for session in set(self.excess) - self.master_sessions)
 
     def is_busy(self):      # type: () -> bool
         return any(excess > BUSY_SECONDS for excess in self.excess.values())
@@ -69,6 +72,7 @@ class Meter(object):
         changes = [change(self.threads.get(tid, NEW_THREAD), thread, length) for tid, thread in tree.threads.items()]
         self.threads = tree.threads
         if self.is_counting:
+            self.master_sessions = self.master_sessions or tree.oldest_sessions(2 if self.is_sandboxed else 1)
             self.charge_sessions(changes, length)
         ran = sum(each.ran for each in changes)
         waited = sum(each.waited for each in changes)

@@ -201,6 +201,8 @@ class Submission(object):
 class SubmissionCase(Case):
     """One run of one script with a submission's servers."""
 
+    is_sandboxed = True
+
     def __init__(self, name, submission, kept):    # type: (str, Submission, str) -> None
         Case.__init__(self, name, submission.options.dir, kept, submission.options)
         self.submission = submission

@@ -223,6 +223,19 @@ class KernelFiles(unittest.TestCase):
             self.add_process(30, 10)
             self.assertEqual(table.trees([10])[10].threads, dict.fromkeys([10, 30], Thread(7, 1.0, waited, True)))
 
+    def test_a_busy_master_is_not_a_server_that_spins(self):
+        self.write("self/stat", "%d (python)" % os.getpid())
+        self.write("self/schedstat", "1 0 1")
+        # A sandbox, its master, and a server that the sandbox has adopted, after process ids have wrapped around.
+        for is_sandboxed, busy, spins in ((True, 30, False), (True, 10, True), (False, 20, False), (False, 30, True)):
+            for start, (pid, parent) in enumerate([(20, 1), (30, 20), (10, 20)]):
+                self.write("%d/stat" % pid, "%d (a) R %d 0 %d %s1 0 %d" % (pid, parent, pid, "0 " * 13, start))
+                self.write("%d/task/%d/schedstat" % (pid, pid), "%d 0 1" % (9e9 * (pid == busy)))
+            meter = Run().meter
+            meter.is_sandboxed = is_sandboxed
+            meter.add(10.0, ProcessTable(self.proc).trees([20])[20], 0.0)
+            self.assertEqual((meter.spins(), meter.is_busy()), (spins, True))
+
     def test_the_proc_of_another_namespace_is_ignored(self):
         self.add_process(10, 1)
         self.assertEqual(ProcessTable(self.proc).trees([10])[10].threads, {})
