@@ -14,7 +14,7 @@ ERROR = b"error"        # one line of an error message
 FAILURE = b"failure"    # why the master itself could not do its work
 STATUS = b"status"      # the script is over, with this exit status
 NO_START = b"no-start"      # a server has ended, or taken no connection, when it was started
-UNSAFE = b"unsafe"          # no delay can explain the violation
+UNSAFE = b"unsafe"          # no delay can explain the violation, or the bypass
 BYPASS = b"bypass"          # of a probe: why proxies cannot serve the servers, or nothing if they can
 VIOLATION = b"violation"    # `LINE PROPERTY DETAIL` of a checked script; line 0 is its end
 

@@ -2,6 +2,7 @@
 import contextlib
 
 import address_book
+import journal
 import port_pool
 import proxies
 import relays
@@ -33,13 +34,20 @@ def link_ports(server):     # type: (ForeignServer) -> set[int]
     return {port.number for port in ports if port.kind == TCP or not first <= port.number <= last}
 
 
-def bypass(master):     # type: (Master) -> str | None
-    """Returns the evidence that the running servers do not rely on the address book alone, if there is any."""
-    assert master.relays
+def unlisted_port(master):      # type: (Master) -> str | None
     for server in master.running() if master.foreign else ():
         others = link_ports(server) - {master.book.own_port(server.pid)}
         if others:
             return "server %d listens on port %d, which is not in %s" % (server.pid, min(others), address_book.VARIABLE)
+    return None
+
+
+def bypass(master):     # type: (Master) -> str | None
+    """Returns the evidence that the running servers do not rely on the address book alone, if there is any."""
+    assert master.relays
+    found = unlisted_port(master)
+    if found:
+        return found
     with master.signals:
         master.relays.refresh()
     is_listening = any(node.ports[TCP] or node.ports[UDP] for node in master.relays.nodes.values())
@@ -57,8 +65,10 @@ def obstacle(master):   # type: (Master) -> str | None
     return found
 
 
-def verdict_of_probe(master):   # type: (Master) -> str
-    """Returns why proxies cannot serve these servers, or "" if they have."""
+def record_probe(master):   # type: (Master) -> None
+    """Tells the grader why proxies cannot serve these servers, or "" if they have."""
     assert master.relays
     unused = "no server has contacted a peer at its address in " + address_book.VARIABLE
-    return bypass(master) or ("" if master.relays.used else unused)
+    master.journal.record(journal.BYPASS, bypass(master) or ("" if master.relays.used else unused))
+    if unlisted_port(master):   # a delay can explain a missing port, but not an extra one
+        master.journal.record(journal.UNSAFE)

@@ -133,7 +133,7 @@ class Master(object):
             self.signals.ignore()
             if self.relays and self.options.ports == address_book.PROBE:
                 import links
-                self.journal.record(journal.BYPASS, links.verdict_of_probe(self))
+                links.record_probe(self)
             if self.relays and self.relays.failure and not self.journal.has_failure:
                 self.journal.record(journal.FAILURE, self.relays.failure)
                 self.fail(self.relays.failure)

@@ -41,8 +41,8 @@ WRITES = {
 }
 READS = {"commit": STARTS + ["0 get song"], "paxos": STARTS + ["0 get chatLog"]}    # the labs that store files
 
-# `why_alone` is None if runs may overlap.
-Finding = collections.namedtuple("Finding", "ports why_alone")
+# `why_alone` is None if runs may overlap. After a starved probe, the ports are only assumed to be fixed.
+Finding = collections.namedtuple("Finding", "ports why_alone is_starved")
 
 
 def run_probe(case, name, lines, stopping):     # type: (SubmissionCase, str, list[str], Event) -> SubmissionCase
@@ -83,16 +83,18 @@ def cleaning_up(submission):    # type: (Submission) -> Iterator[None]
 def examine(case, stopping):    # type: (SubmissionCase, Event) -> Finding
     lab = lab_of(case)
     if lab not in WRITES:
-        return Finding(FIXED, "the lab %s has no %s" % (lab, VARIABLE))
+        return Finding(FIXED, "the lab %s has no %s" % (lab, VARIABLE), False)
     with cleaning_up(case.submission):
         probe = run_probe(case, "write-probe", WRITES[lab] + ["sleep 1000"], stopping)
         if probe.faults or probe.unmarked:
-            return Finding(FIXED, probe.unmarked or probe.faults[0])
+            return Finding(FIXED, probe.unmarked or probe.faults[0], probe.is_starved)
         if lab in READS and case.options.jobs != 1:
-            printed = text_of(run_probe(case, "read-probe", READS[lab], stopping), ".output")
-            if WORD.encode("ascii") in printed:
-                return Finding(ASSIGNED, "its servers keep state outside the folder in which they run")
-    return Finding(ASSIGNED, None)
+            probe = run_probe(case, "read-probe", READS[lab], stopping)
+            if probe.unmarked:
+                return Finding(ASSIGNED, probe.unmarked, False)
+            if WORD.encode("ascii") in text_of(probe, ".output"):
+                return Finding(ASSIGNED, "its servers keep state outside the folder in which they run", False)
+    return Finding(ASSIGNED, None, False)
 
 
 def arrange(cases, options):    # type: (list[SubmissionCase], Namespace) -> None
@@ -113,6 +115,7 @@ def arrange(cases, options):    # type: (list[SubmissionCase], Namespace) -> Non
         case.is_alone = bool(findings[key].why_alone) or options.jobs == 1
         if case.ports == FIXED and not can_relay:
             leave_out_faults(case)
+            case.doubt = findings[key].why_alone if findings[key].is_starved else None
 
     def arrange_or_excuse(case, stopping):  # type: (SubmissionCase, Event) -> None
         try:

@@ -210,6 +210,7 @@ class SubmissionCase(Case):
         self.work = self.home = None    # without namespaces: its own copies, while it runs
         self.ports = ""         # without namespaces: the master's option of that name
         self.untested = []      # the faults of its script that cannot reach these servers here
+        self.doubt = None       # why they might reach them after all: the probe was starved
         self.original_key = None    # if another script runs in place of its own
         self.guarantees = []    # of a checked script: each name with its verdict
         self.skipped = False
@@ -251,6 +252,8 @@ class SubmissionCase(Case):
         return saved_runs.digest(files + [raw(repr(settings))])
 
     def conclude(self):
+        if self.doubt and self.untested and not (self.faults or self.skipped):
+            self.unmarked, self.is_starved = self.doubt, True
         self.guarantees = guarantees.of_run(self)
         self.is_final = True
         self.submission.failed |= bool(self.faults)

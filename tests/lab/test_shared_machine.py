@@ -104,6 +104,18 @@ while me == 2 and len(os.listdir(%r)) < 2:
             for text in [said] + [self.read(name) for name in ("m.csv", "r.csv", "r.xml", "report.json")]:
                 self.assertIn("not tested: cut, hold", text)
 
+    def test_a_starved_probe_does_not_earn_points_for_an_easier_script(self):
+        self.change("lab/runner.py", 'str("the machine', 'case.withhold_verdict("the machine')
+        self.change("lab/runner.py", "RUNS = 3", "RUNS = 1")
+        self.change("lab/starvation.py", "LIMIT = 0.4", "LIMIT = -1")
+        self.change("lab/generated.py", "generate(options.lab, seed, vote, faults)",
+                    "[header('chat')] + ['0 cut 1'] * (seed == 1 and 'cut' in faults)")
+        for change, points in (("ports = []", [1, None]), ("own = 0", [1, 1])):
+            self.write("ann/server.py", SERVER % change)
+            rows, said = self.grade("--lab=chat", "--seeds=2")
+            self.assertEqual([row["points"] for row in rows], points, said)
+            self.assertEqual(os.path.exists(self.path("test_output/ann/seed-1.result")), all(points))
+
     def test_state_outside_the_folder_is_removed_between_runs(self):
         self.write("ann/server.py", SERVER % ("STATE = %r" % self.path("state")))
         self.cases("0 start 1 10000\n0 get chatLog\n0 msg 0 kept\n", "chatLog", count=2)
