@@ -142,10 +142,11 @@ def junit(results):
         elif result.verdict != "correct":
             failure = xml.SubElement(case, "failure", type=result.verdict, message=fit(reason(result)))
             failure.text = fit("\n".join(result.faults))
-            xml.SubElement(case, "system-out").text = fit("\n".join(result.timeline))
+        printed = "\n".join(filter(None, [not_tested([result])] + result.timeline))
+        if printed:
+            xml.SubElement(case, "system-out").text = fit(printed)
+        if case.find("failure") is not None:
             xml.SubElement(case, "system-err").text = fit("\n".join(result.stderr))
-        if result.untested:
-            xml.SubElement(case, "system-out").text = not_tested([result])
     for name, suite in by_name.items():
         suite.set("tests", str(len(suite)))
         suite.set("failures", str(len(suite.findall("testcase/failure"))))

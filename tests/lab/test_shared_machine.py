@@ -104,6 +104,13 @@ while me == 2 and len(os.listdir(%r)) < 2:
             for text in [said] + [self.read(name) for name in ("m.csv", "r.csv", "r.xml", "report.json")]:
                 self.assertIn("not tested: cut, hold", text)
 
+    def test_junit_has_one_output_for_the_timeline_and_the_untested_faults(self):
+        self.write("ann/server.py", "")
+        self.cases("0 kill after 1\n", "alive 0")
+        self.grade("cases", "--report=r.xml")
+        _, output = self.read("r.xml").split("<system-out>")
+        self.assertTrue(output.startswith("not tested: kill after\n") and "line 1" in output, output)
+
     def test_a_starved_probe_does_not_earn_points_for_an_easier_script(self):
         self.change("lab/runner.py", 'str("the machine', 'case.withhold_verdict("the machine')
         self.change("lab/runner.py", "RUNS = 3", "RUNS = 1")
