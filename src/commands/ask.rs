@@ -11,8 +11,8 @@ use std::process::ExitCode;
 
 /// Send a message to an agent, and print its answer.
 ///
-/// An agent is a replicated service that the grid file declares. Any server forwards messages to
-/// it.
+/// An agent is a replicated service that the grid file declares. You can reach it through any
+/// server.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 EXAMPLE
@@ -24,9 +24,9 @@ EXIT STATUS
     1  an answer begins with `error`, or no server answers
     2  the command line or the grid's file is wrong")]
 pub(crate) struct Ask {
-    /// The agent's name in the grid's file.
+    /// The agent's name in the grid file.
     agent: String,
-    /// The message. Without one, every line of standard input is a message.
+    /// The message. If omitted, each line of standard input is sent as a message.
     #[arg(value_name = "WORD")]
     words: Vec<String>,
     #[command(flatten)]

@@ -29,7 +29,7 @@ const ATTEMPTS: usize = 5;
 /// How long each server may take to tell whether it runs agents.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Save the key-value store, or all agents of a grid, to a file while they run.
+/// Back up a running key-value store, or all agents of a running grid, to a file.
 ///
 /// The backup is a consistent point-in-time snapshot with every write that was acknowledged before
 /// it began, unless you use --alone. An existing file is replaced only once the new one is complete and synced to disk.
@@ -39,23 +39,25 @@ EXAMPLE
     chatroom backup --server 10000,10001,10002 monday.backup
 
 THE FILE
-    It has a checksum, and only its owner can read it. It is written as FILE.NUMBER.partial,
-    which the next backup removes if this one is killed. Without --force, a file that has data
-    or can't be read is not replaced by a backup that is empty, lacks a shard, has none of the
-    file's agents with data, or in which a durable agent has become empty.
+    The file has a checksum, and only its owner can read it. It is first written as
+    FILE.NUMBER.partial. If the command is killed, the next backup removes the partial file.
+
+    If the existing file contains data or can't be read, replacing it requires --force when the new
+    backup is empty, lacks a shard, contains none of the agents that have data in the existing file,
+    or contains a durable agent that has become empty.
 
 COST
-    To capture one instant, all agents hold back writes until each has finished the commits that
-    it has begun. If a server fails just then, writes wait for at most 1 s and four disk syncs,
-    and the backup starts over.
+    To take a consistent snapshot, all agents pause writes until every agent has finished the
+    commits in progress. If a server fails during the pause, writes wait for at most 1 s plus four
+    disk syncs, and the backup starts over.
 
-    Data is streamed in parts of 512 KiB. Until a bucket has been sent, its leader keeps the old
-    version of what clients overwrite in it. An agent of your own needs more memory than that,
-    unless it implements `snapshot_part` and is cheap to clone.
+    Data is streamed in chunks of 512 KiB. Until a bucket has been sent, its leader keeps the old
+    version of any data that clients overwrite in the bucket. A custom agent needs more memory than
+    that, unless it implements `snapshot_part` and is cheap to clone.
 
 WITHOUT A MAJORITY
-    With --alone, each group comes from its most advanced replica. Commands after a gap in the
-    store's log are left out. The report has these lines:
+    With --alone, each group is copied from its most up-to-date replica. Commands after a gap in the
+    store's log are left out. The report can contain these lines:
 
     - `may be missing`: the lost servers may have acknowledged writes that never arrived here.
     - `included`: requests that a survivor accepted without learning the decision are kept,
@@ -75,7 +77,7 @@ pub(crate) struct Backup {
     /// up-to-date server that answers, and reports what may be missing.
     #[arg(long)]
     alone: bool,
-    /// Replace a backup that has data even by one that is empty or incomplete.
+    /// Overwrite a backup that contains data, even if the new backup is empty or incomplete.
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -92,28 +94,29 @@ EXAMPLE
     chatroom restore --grid new.toml monday.backup
 
 REQUIREMENTS
-    Each agent must have the same name and type as before, and be sharded if and only if it was.
-    A store's --max-message needs room for its largest key and value. A damaged file, an agent
-    with data or too small a quota is refused before anything changes. Repeating a restore of
-    agents that had completed says so, with status 1.
+    Each agent must have the same name and type as in the backup, and be sharded if and only if it
+    was sharded then. A store's --max-message must be large enough for its largest key and value. If
+    the file is damaged, an agent already has data or a quota is too small, the restore fails before
+    changing anything. If you repeat a restore of agents that has already completed, the command
+    reports this and exits with status 1.
 
 ONE AGENT
-    With --agent, this is what becomes of messages:
+    When you restore a single agent with --agent, messages are handled as follows:
 
-    - Those between its own keys take effect once.
-    - Those to or from another agent that were in flight at the backup are left out. An entity's
-      callback that waited for one gets `failed`, unless its task is still pending.
-    - Those that their senders still hold are delivered.
-    - Those that it accepted after the backup are lost, and their callbacks get no result. To
-      fail these callbacks, remove the agent and add it again first. That also drops the
-      messages that are held for it.
+    - Messages between the agent's own keys take effect once.
+    - Messages to or from another agent that were in flight during the backup are dropped. An
+      entity's callback that was waiting for one gets `failed`, unless its task is still pending.
+    - Messages that are still queued at their senders are delivered.
+    - Messages that the agent accepted after the backup are lost, and their callbacks get no result.
+      To make these callbacks fail instead, remove the agent and add it again before you restore.
+      Doing so also drops the messages that are queued for the agent.
 
-    If only some shards have become empty since you restored the same backup, only those are
-    loaded, and the others count as other agents.
+    If only some shards have become empty since you restored the same backup, only those shards are
+    loaded. The rules above then treat the remaining shards as other agents.
 
-    A task's type that is restored, reset or removed by itself loses tasks. Each ends as
-    `failed` within an hour, or 15 s after a removal, and may have had its effect. Tasks that
-    come back run again, but no callback gets a second result.
+    Restoring, resetting or removing a task type on its own loses tasks. Each lost task ends as
+    `failed` within an hour, or 15 s after a removal, although it may have taken effect. Tasks that
+    the backup brings back run again, but no callback gets a second result.
 
 EXIT STATUS
     0  success
@@ -122,10 +125,11 @@ EXIT STATUS
 pub(crate) struct Restore {
     /// The file that `chatroom backup` wrote.
     file: PathBuf,
-    /// Restore only this agent: from a backup of its grid, or of a store of `--protocol kv`.
+    /// Restore only this agent. The backup may come from the agent's grid, or from a
+    /// `--protocol kv` store.
     #[arg(long, value_name = "NAME")]
     agent: Option<String>,
-    /// Restore that agent even if it has data, which is discarded.
+    /// Restore the agent even if it already has data. The existing data is discarded.
     #[arg(long, requires = "agent")]
     force: bool,
     #[command(flatten)]

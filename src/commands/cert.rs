@@ -25,7 +25,7 @@ pub(super) const ROLES: [&str; 4] = ["read", "write", "admin", "speak"];
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 EXAMPLE
-    An authority, the certificate of server 0, and one for a client that may broadcast:
+    Create an authority, a certificate for server 0, and one for a client that may broadcast:
 
         chatroom cert ca office
         chatroom cert node office 0
@@ -42,10 +42,10 @@ YOUR OWN AUTHORITY
     revocation lists.
 
 DNS NAMES
-    If your authority signs only DNS names, give each server a `tls-name` in the grid's file.
-    Its certificate must list that name and no other server's, have no SPIFFE URI, and permit
-    client authentication. A wildcard or the host in `address` is not enough, because other
-    services may hold certificates for those. Clients still need the URI, and --tls-grid.
+    If your authority signs only DNS names, give each server a `tls-name` in the grid file. A
+    server's certificate must list that name and no other server's, have no SPIFFE URI, and permit
+    client authentication. A wildcard or the host in `address` is not enough, because other services
+    may hold certificates for those. Clients still need the URI, and must pass --tls-grid.
 
     To change a name, first install a certificate with both names. Then change every copy of the
     file, reload the servers, whose links reconnect, and restart the clients. Only then drop the
@@ -90,7 +90,8 @@ enum Action {
         #[command(flatten)]
         common: Common,
         /// The commands that the client may send: read (get, scan, alive, watch, status), write
-        /// (all but crashes, traces, and changes of members or agents) or admin (all).
+        /// (everything except crashing a server, tracing, and changing members or agents) or admin
+        /// (everything).
         ///
         /// `speak` is the former name of `write`. It is still the name inside certificates and in
         /// servers' error replies, so that servers of earlier releases accept the certificate.
@@ -113,10 +114,10 @@ enum Action {
 
 #[derive(Debug, Args)]
 struct Common {
-    /// The grid's name, as in its file.
+    /// The grid's name, as given in the grid file.
     #[arg(value_parser = parse_grid_name)]
     grid: String,
-    /// The directory of the files. Created if it does not exist.
+    /// The directory for certificates and keys. Created if it does not exist.
     #[arg(long, value_name = "DIR", default_value = ".")]
     dir: PathBuf,
 }

@@ -23,9 +23,9 @@ const DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Chat with the people on a grid.
 ///
-/// All servers have the same rooms. If several are given, the chat fails over to the next one when
-/// its server dies, and shows each message once. After a reconnection, it shows what was said in
-/// the meantime, or warns that messages may be missing.
+/// All servers have the same rooms. If several servers are given, the chat fails over to the next
+/// one when its server dies, and shows each message once. After a reconnection, it shows what was
+/// said in the meantime, or warns that messages may be missing.
 ///
 /// Without a terminal, each line of standard input is sent as a message, and each event in the
 /// rooms is printed as a line. The command exits at the end of the input.
@@ -45,8 +45,8 @@ KEYS
     /help lists the commands.
 
 TEXT
-    Control characters in messages are shown as escapes. The chat asks before it sends a paste
-    of several lines. A line of input that is not UTF-8 is skipped, and the exit status is 1.
+    Control characters in messages are escaped. The chat asks for confirmation before sending a
+    multi-line paste. An input line that is not UTF-8 is skipped, and the exit status is then 1.
 
 EXIT STATUS
     0  the chat ended, and every text was delivered

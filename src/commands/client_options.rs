@@ -11,7 +11,7 @@ use std::time::Duration;
 /// Which servers a client uses, and how.
 #[derive(Debug, Args)]
 pub(crate) struct ClientOptions {
-    /// The timeout of each request, including its retries on all servers.
+    /// The timeout for each request, including all retries on any server.
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = duration)]
     pub(crate) timeout: Duration,
     #[command(flatten)]

@@ -46,7 +46,7 @@ pub(crate) struct Tls {
         requires = "tls_cert"
     )]
     tls_crl: Option<PathBuf>,
-    /// The grid's file, if DNS names identify its servers (`tls-name`).
+    /// The grid file. Required if servers are identified by DNS names (`tls-name`).
     #[arg(
         long,
         env = "CHATROOM_TLS_GRID",

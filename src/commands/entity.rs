@@ -29,9 +29,10 @@ const UNCERTAIN: u8 = 4;
 
 /// Call, inspect and repair the entities of a running application.
 ///
-/// An entity is a durable state with a type and a key, which `chatroom run` serves. Its calls wait
-/// in a mailbox and run one at a time. A key is stuck if its oldest call cannot finish. A send, timer
-/// or callback that fails with nobody to tell is kept as a dead letter.
+/// An entity is a durable object that is identified by a type and a key, and served by
+/// `chatroom run`. Calls to an entity wait in its mailbox and run one at a time. A key is stuck if
+/// its oldest call cannot finish. If a send, timer or callback fails and there is no caller to
+/// report the error to, it is kept as a dead letter.
 ///
 /// The fields of an output line are separated by tabs.
 #[derive(Debug, Args)]
@@ -46,14 +47,16 @@ EXAMPLE
     chatroom entity import all.jsonl
 
 DEAD LETTERS
-    All are kept while their shard is less than half full. Beyond that, each 64th of the type's
-    keys keeps a 256th of the quota, and a new letter evicts old ones, first those of its own
-    key. A purged call, or a redriven one that fails again, evicts nothing.
+    All dead letters are kept while their shard is less than half full. Beyond that, a type's keys
+    are divided into 64 groups, and each group may use 1/256 of the quota for dead letters. A new
+    dead letter then evicts old ones, starting with those of the same key. Purged calls, and
+    redriven calls that fail again, never evict anything.
 
-    A skipped call becomes one unless a client or callback gets its error, `failed`. So does a
-    call whose deferred reply is an error, or whose entity deletes itself first; an entity
-    remembers 1,024 of those. A failed task or `ask` without a callback is a dead letter of its
-    sender. An `ask` shows its route as the handler, and its message as the arguments.
+    A skipped call becomes a dead letter unless a client or callback receives its `failed` error.
+    The same applies to a call whose deferred reply is an error, or whose entity deletes itself
+    before replying. An entity remembers up to 1,024 deferred calls for this purpose. A failed task
+    or `ask` without a callback becomes a dead letter of the sender. For an `ask`, the route is
+    shown as the handler, and the message as the arguments.
 
 EXIT STATUS
     0  success
@@ -95,7 +98,7 @@ enum Action {
     Types(ClientOptions),
     /// Print `KEY STATE` for each key that has a state, in order.
     Keys {
-        /// The type to list. Without one, all are listed, and each line begins with its type.
+        /// The type to list. If omitted, all types are listed, and each line begins with the type.
         #[arg(value_name = "TYPE")]
         entity_type: Option<String>,
         /// Print `KEY STATUS` for each key that is parked or retrying.
@@ -109,7 +112,8 @@ enum Action {
     },
     /// Print the keys whose indexed fields meet all conditions.
     Find(Search),
-    /// Print `NAME KIND TARGET WHEN DETAIL` for each timer, send and task that an entity waits for.
+    /// Print `NAME KIND TARGET WHEN DETAIL` for each of an entity's pending timers, sends and
+    /// tasks.
     Pending(Target),
     /// Print an entity's state and status, its oldest call, and why that call is stuck.
     Show {
@@ -121,14 +125,16 @@ enum Action {
     },
     /// Call a handler, and print its result as JSON.
     Call {
-        /// Calls to one entity with the same idempotency key take effect once, so the command can
-        /// be repeated safely for 24 hours, or the type's attrs.retention.
+        /// Calls to the same entity with the same idempotency key take effect only once. This makes
+        /// the command safe to retry for 24 hours, or for the type's attrs.retention if that is
+        /// set.
         #[arg(long, value_name = "TEXT")]
         idempotency_key: Option<String>,
-        /// The user for whom the call is made, whom handlers see as `ctx.caller`.
+        /// Make the call on behalf of this user. Handlers see the name as `ctx.caller`.
         #[arg(long, value_name = "NAME")]
         caller: Option<String>,
-        /// Print an id for `chatroom entity result` once the call is accepted, and do not wait.
+        /// Return as soon as the call is accepted, and print an id to pass to
+        /// `chatroom entity result`.
         #[arg(long)]
         no_wait: bool,
         #[command(flatten)]
@@ -136,18 +142,18 @@ enum Action {
         /// The handler's name.
         #[arg(help_heading = None)]
         handler: String,
-        /// A JSON object, with each argument under its name.
+        /// The arguments, as a JSON object keyed by parameter name.
         #[arg(default_value = "{}", value_parser = arguments, help_heading = None)]
         arguments: String,
     },
     /// Wait for the result of an earlier call, and print it as JSON.
     Result {
-        /// The caller of that call.
+        /// The user on whose behalf the call was made.
         #[arg(long, value_name = "NAME")]
         caller: Option<String>,
         #[command(flatten)]
         target: Target,
-        /// What `call --no-wait` has printed, or the call's idempotency key.
+        /// The id printed by `call --no-wait`, or the call's idempotency key.
         #[arg(help_heading = None)]
         id: String,
     },
@@ -162,28 +168,30 @@ enum Action {
         #[command(flatten)]
         target: Target,
     },
-    /// Run a stuck call again at once. With TLS, this needs the role `admin`.
+    /// Retry a stuck call immediately. With TLS, this needs the role `admin`.
     Retry(Target),
     /// Fail a stuck call, so that the next one runs. With TLS, this needs the role `admin`.
     ///
-    /// A schedule goes on, and its next call may get stuck too: `cancel` ends it.
+    /// If the call came from a schedule, the schedule continues, and its next call may get stuck
+    /// too. Use `cancel` to stop the schedule.
     Skip(Target),
     /// Cancel a timer, schedule, send or task. With TLS, this needs the role `admin`.
     Cancel {
         #[command(flatten)]
         target: Target,
-        /// Its name, as `pending` prints it.
+        /// The name of the timer, schedule, send or task, as printed by `pending`.
         name: String,
     },
-    /// Fail all calls in a mailbox, and print their number. With TLS, this needs the role `admin`.
+    /// Fail all calls in a mailbox, and print the count. With TLS, this needs the role `admin`.
     ///
-    /// Clients and callbacks get an error, and the other calls become dead letters.
+    /// If a client or callback is waiting for a call, it gets an error. All other calls become dead
+    /// letters.
     Purge(Target),
     /// Print `TYPE KEY NUMBER AGE ORIGIN HANDLER ARGUMENTS CODE REASON` for each dead letter.
     DeadLetters(Listing),
-    /// Run dead letters again, and print their number. With TLS, this needs the role `admin`.
+    /// Retry dead letters, and print the count. With TLS, this needs the role `admin`.
     Redrive(Selection),
-    /// Delete dead letters, and print their number. With TLS, this needs the role `admin`.
+    /// Delete dead letters, and print the count. With TLS, this needs the role `admin`.
     Drop(Selection),
     Erase(Erase),
 }

@@ -39,18 +39,18 @@ EXAMPLE
     chatroom grid apply old.toml      reverts the change, whether or not it has finished
 
 WAITING
-    `apply` prints its progress every 5 s, and gives up only if no server answers for 10
-    minutes. In its output, `doors/0` is shard 0 of the agent `doors`, and `.table` is the
-    grid's metadata, which also leaves a server that all agents have left, unless its number of
-    voters or the zones need that server.
+    `apply` prints its progress every 5 s, and gives up only if no server answers for 10 minutes. In
+    the output, `doors/0` is shard 0 of the agent `doors`, and `.table` is the grid's metadata. When
+    all agents have moved off a server, the metadata moves off too, unless it needs that server to
+    keep its number of voters or its spread across zones.
 
-    A change goes on without a server that has been down for a second. It does wait for a new
-    voter whose server has never run, and for every new voter of a chain or of an agent that is
-    not durable.
+    A change proceeds without a server that has been down for a second. However, it waits for a new
+    voter whose server has never run, and for every new voter of a chain or of a non-durable agent.
 
 SERVERS
-    A server can't be added while a running one has a file without it. It can't be removed if an
-    agent would have fewer servers than voters, or if it has a replica that is not durable.
+    You can't add a server until it is listed in the grid file of every running server. You can't
+    remove a server that hosts a non-durable replica, or whose removal would leave an agent with
+    fewer servers than voters.
 
 EXIT STATUS
     0  the steps were printed, or the grid's agents now match the file
@@ -77,7 +77,7 @@ pub(crate) enum Change {
         /// Allow deleting the agents that are no longer in the file, together with their data.
         #[arg(long)]
         delete: bool,
-        /// Change nothing unless the grid is still at this version, which `plan` has printed.
+        /// Apply the change only if the grid is still at this version, as printed by `plan`.
         #[arg(long, value_name = "VERSION")]
         from: Option<u64>,
         /// For `chatroom run`: change nothing, and exit with 3, unless the steps only add entity types.
@@ -90,22 +90,22 @@ pub(crate) enum Change {
 
 #[derive(Debug, Args)]
 pub(crate) struct Target {
-    /// The grid's file, with the desired agents.
+    /// The grid file that describes the desired agents.
     file: PathBuf,
     /// The client addresses of the servers, as HOST:PORT, or PORT on this machine, instead of those
     /// in the file.
     #[arg(long = "server", value_name = "ADDRESS", value_delimiter = ',', value_parser = address)]
     servers: Vec<SocketAddr>,
-    /// Restart this agent with an empty state, after its state was lost with its disks. Shards that
-    /// were not lost keep their state.
+    /// Restart this agent with an empty state after disk failures have destroyed its state. Shards
+    /// that survived keep their state.
     #[arg(long, value_name = "AGENT", value_delimiter = ',')]
     reset: Vec<String>,
-    /// Add this entity type, if the file has `auto-create-types`. `chatroom run` does that for the
-    /// types of its code. A grid may have up to 400 types.
+    /// Add this entity type, if the file sets `auto-create-types`. `chatroom run` does this for the
+    /// types that the application defines. A grid may have up to 400 types.
     #[arg(long, value_name = "TYPE", value_delimiter = ',')]
     add_type: Vec<String>,
-    /// Do not keep this entity type, which `auto-create-types` has added. Applying that requires
-    /// --delete.
+    /// Remove an entity type that was added through `auto-create-types`. Applying this change
+    /// requires --delete.
     #[arg(long, value_name = "TYPE", value_delimiter = ',')]
     delete_type: Vec<String>,
     #[command(flatten)]
@@ -132,7 +132,7 @@ impl FromArgMatches for Grid {
 impl Args for Grid {
     fn augment_args(command: Command) -> Command {
         let command = Change::augment_subcommands(GridCommand::augment_args(command));
-        command.about("Check a grid's file, print an example, or change a running grid's agents")
+        command.about("Check a grid file, print an example, or change a running grid's agents")
     }
 
     fn augment_args_for_update(command: Command) -> Command {

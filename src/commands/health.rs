@@ -18,38 +18,38 @@ const HINT: &str = "is the server running with --metrics at this address?";
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 EXAMPLE
-    A server with metrics, and a wait until it is ready:
+    Start a server with metrics, and wait until it is ready:
 
         chatroom serve 0 1 10000 --metrics 127.0.0.1:9100 &
         until chatroom health 127.0.0.1:9100; do sleep 0.2; done
 
 LIVE
-    A server is live unless its event loop, or one call into an agent, has been stuck for about
-    5 s. That time grows with --suspicion. Reading its files at the start may take any time.
+    A server is live unless its event loop, or one call into an agent, has been stuck for about 5 s.
+    This threshold grows with --suspicion. There is no time limit on reading files at startup.
 
 READY
-    It is safe to restart one server after the other if you wait until each is ready. It must be
-    live, and its disk must not hang. The rest depends on its protocol:
+    A rolling restart is safe if you wait for each server to become ready. To be ready, a server
+    must be live, and its disk must not hang. The other conditions depend on the protocol:
 
-    - The chat is connected to more than half of the grid, counting itself.
-    - Atomic commit is connected to such a majority (of the acceptors with paxos; to server 0
-      with 2pc), knows the coordinator, and has the current data.
-    - A replicated log knows a leader, is at most 32 slots behind any connected peer, and can
-      vote if it is a member.
-    - A chain has this server in it, and is not being repaired.
-    - All replicas of agents have started, vote, know a leader and have caught up, except those
-      that a change adds or removes. The grid's file lists every server that has a replica.
-    - A server with entities also has a supervisor.
+    - Chat: the server is connected to a majority of the grid, counting itself.
+    - Atomic commit: the server is connected to a majority (with paxos, a majority of the acceptors;
+      with 2pc, to server 0 instead), knows the coordinator, and has the current data.
+    - Replicated log: the server knows a leader, is at most 32 slots behind any connected peer, and
+      can vote if it is a member.
+    - Chain: the server is part of the chain, and the chain is not being repaired.
+    - Agents: all replicas have started, can vote, know a leader and have caught up, except those
+      that are being added or removed. The grid file lists every server that has a replica.
+    - Entities: in addition, a supervisor is attached to the server.
 
 EXIT STATUS
     0  it is ready, or, with --live, its event loop runs
     1  it is not
     2  the command line is wrong")]
 pub(crate) struct Health {
-    /// The address on which the server serves its metrics, or that of a gateway without TLS.
+    /// The server's metrics address, or the address of a gateway without TLS.
     #[arg(env = "CHATROOM_METRICS", value_name = "ADDRESS:PORT")]
     metrics: SocketAddr,
-    /// Check only that the server does not hang, regardless of its peers.
+    /// Check liveness only: succeed unless the server is hung, regardless of its peers.
     #[arg(long)]
     live: bool,
 }

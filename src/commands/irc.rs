@@ -16,8 +16,9 @@ use std::process::ExitCode;
 /// Run a gateway through which IRC clients join the chat rooms.
 ///
 /// Each room is a channel, shared with the users of all other clients. The gateway connects to the
-/// first server that responds, and to the next one when that dies; its clients stay connected, and
-/// get a notice if messages may be missing. One grid can have any number of gateways.
+/// first server that responds, and fails over to the next if that server dies. IRC clients stay
+/// connected, and get a notice if messages may be missing. One grid can have any number of
+/// gateways.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 EXAMPLE
@@ -36,12 +37,13 @@ FEATURES
         /connect -tls -notls_verify -tls_cert FILE.pem -tls_pkey FILE.key HOST PORT
 
 LIMITS
-    - Beyond 256 clients, the oldest unregistered one is disconnected, or the new one refused.
-    - After a burst of 40 lines, a client is slowed down to 4 a second.
+    - Beyond 256 clients, the oldest unregistered client is dropped, or else the new one is refused.
+    - After a burst of 40 lines, a client is throttled to 4 lines per second.
     - A client is disconnected after 30 s without registering, after 120 s of silence (with a
       PING after 60 s), or with 1 MiB of unread output.
-    - A line has up to 512 bytes and 4,096 bytes of tags (error 417), a message 10 recipients
-      (407), and a person 100 rooms (405). Up to 1,000 messages wait for a server (404).
+    - A line is limited to 512 bytes plus 4,096 bytes of tags (error 417), a message to 10
+      recipients (407), and a user to 100 rooms (405). Up to 1,000 messages are queued for a server
+      (404).
     - CHATHISTORY returns up to 100 messages.
 
 EXIT STATUS
@@ -56,9 +58,9 @@ pub(crate) struct Irc {
     listen: SocketAddr,
     /// Without TLS, allow an address that other machines can reach.
     ///
-    /// Nothing is encrypted or authenticated then: anyone who can reach the port can read all
-    /// rooms, and write to them under any name. With --tls-cert any address is allowed, but IRC
-    /// clients must use TLS too, with a certificate of the grid that has the role `write`.
+    /// Traffic is then neither encrypted nor authenticated: anyone who can reach the port can read
+    /// all rooms, and write to them under any name. With --tls-cert any address is allowed, but IRC
+    /// clients must use TLS too, with a certificate issued for the grid that has the role `write`.
     #[arg(long)]
     expose: bool,
     /// The log level on standard error.

@@ -23,8 +23,8 @@ const MAX_VALUE: u64 = 16 << 20;
 /// Read, write and watch the replicated key-value store.
 ///
 /// A command is retried on other servers until it is answered or times out, and takes effect at
-/// most once. `stat`, `scan` and `watch` write %XX for control characters, for % and for spaces in
-/// keys.
+/// most once. `stat`, `scan` and `watch` use %XX escapes for control characters, for %, and for
+/// spaces in keys.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 EXAMPLE
@@ -51,7 +51,8 @@ struct WriteOptions {
     /// Delete the key after this time, such as 30s, unless it was written again.
     #[arg(long, value_name = "TIME", value_parser = duration)]
     ttl: Option<Duration>,
-    /// Only if the key was last written at this revision, or with 0 if it has no value.
+    /// Write only if the key was last written at this revision. Use 0 to require that the key has
+    /// no value.
     #[arg(long, value_name = "REVISION")]
     if_revision: Option<u64>,
     /// Print the revision of the write. For a lock, that is its fencing token.
@@ -78,7 +79,7 @@ enum Action {
         #[command(flatten)]
         client: ClientOptions,
     },
-    /// Print `REVISION VALUE`: when a key was last written, and its value.
+    /// Print `REVISION VALUE`: the revision at which a key was last written, and its value.
     Stat {
         /// The key.
         key: OsString,
@@ -89,7 +90,7 @@ enum Action {
     Put {
         /// The key.
         key: OsString,
-        /// The value. Without one, all of standard input is the value.
+        /// The value. If omitted, all of standard input is the value.
         #[arg(allow_negative_numbers = true)]
         value: Option<OsString>,
         #[command(flatten)]
@@ -118,10 +119,10 @@ enum Action {
     Delete {
         /// The key.
         key: OsString,
-        /// Only if it has this value.
+        /// Delete the key only if it has this value.
         #[arg(long = "if", value_name = "OLD", allow_hyphen_values = true)]
         old: Option<OsString>,
-        /// Only if it was last written at this revision.
+        /// Delete the key only if it was last written at this revision.
         #[arg(long, value_name = "REVISION", conflicts_with = "old")]
         if_revision: Option<u64>,
         #[command(flatten)]
@@ -129,14 +130,14 @@ enum Action {
     },
     /// Print `KEY VALUE` for each key, in order.
     Scan {
-        /// Only keys that begin with this.
+        /// List only keys with this prefix.
         prefix: Option<OsString>,
         #[command(flatten)]
         client: ClientOptions,
     },
-    /// Print `REVISION put KEY VALUE` or `REVISION delete KEY` for each change, without a gap.
+    /// Print `REVISION put KEY VALUE` or `REVISION delete KEY` for every change, with none skipped.
     Watch {
-        /// Only keys that begin with this.
+        /// Watch only keys with this prefix.
         prefix: Option<OsString>,
         /// Begin after this revision instead of now.
         #[arg(long, value_name = "REVISION")]

@@ -21,10 +21,10 @@ static ARCHIVE: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/lab"));
 /// Where the lab's scripts expect the program.
 const PROGRAM: &str = "target/release/chatroom";
 
-/// Write the labs' assignments, starter servers, scripts and test cases to a folder.
+/// Write the labs' assignments, starter servers, scripts and test cases to a directory.
 ///
-/// The folder also gets a copy of this program, so master.py, grading.py, process and stopall work
-/// there as in a checkout. No file is replaced.
+/// The directory also gets a copy of this program, so master.py, grading.py, process and stopall
+/// work there as in a checkout. Existing files are never overwritten.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 EXAMPLE
@@ -38,7 +38,7 @@ EXIT STATUS
     1  a file could not be written, or exists with other contents
     2  the command line is wrong")]
 pub(crate) struct Lab {
-    /// The folder, which is created if it is missing.
+    /// The directory, which is created if it is missing.
     #[arg(value_name = "DIR")]
     folder: PathBuf,
 }

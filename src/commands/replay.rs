@@ -18,20 +18,20 @@ use std::process::ExitCode;
 
 /// Replay recorded server runs and check that the outputs are the same, or draw the runs.
 ///
-/// `chatroom serve --record FILE` makes a recording. A replay repeats its calls with the recorded
-/// times, but without waiting. All outputs must be the same, byte for byte; the first difference is
-/// printed with the call that caused it.
+/// `chatroom serve --record FILE` makes a recording. A replay repeats the recorded calls with their
+/// original timestamps, but without waiting. All outputs must be the same, byte for byte; the first
+/// difference is printed with the call that caused it.
 ///
 /// With --format, the recordings are drawn instead, with one lane per server. Give the recordings
-/// of several servers of a grid to see both ends of their links on one clock. The lane of a server
-/// without a recording shows what the others saw of it.
+/// of several servers of a grid to see both ends of their links on one timeline. The lane of a
+/// server without a recording shows what the others saw of it.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 EXAMPLE
     chatroom serve 0 1 10000 --record zero.chatrec
     chatroom replay zero.chatrec
 
-    A grid of three that was recorded into a folder, as a page for a browser:
+    Draw a directory of recordings from three servers as an HTML page:
 
         chatroom replay folder/*.chatrec --format html --out grid.html
 
@@ -43,7 +43,7 @@ pub(crate) struct Replay {
     /// The recordings. To draw them, give one per server.
     #[arg(value_name = "FILE", required = true)]
     files: Vec<PathBuf>,
-    /// Write the events in this format, and replay nothing.
+    /// Write the events in this format instead of replaying them.
     #[arg(long, value_enum)]
     format: Option<OutputFormat>,
     /// The file to write to, instead of standard output.
@@ -54,7 +54,7 @@ pub(crate) struct Replay {
         requires = "format"
     )]
     out: Option<PathBuf>,
-    /// The grid's file, if the recorded servers had agents.
+    /// The grid file, if the recorded servers had agents.
     #[cfg(unix)]
     #[arg(long, value_name = "GRID", conflicts_with = "format")]
     grid: Option<PathBuf>,

@@ -11,7 +11,7 @@ use std::process::ExitCode;
 /// application's code. It restarts them if they crash, and replaces the worker when the code changes
 /// or on SIGHUP. With --grid it starts only workers, for a server that runs separately.
 ///
-/// Once calls are served, it prints a line that begins with `ready:`.
+/// Once the application is serving calls, the command prints a line that begins with `ready:`.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 EXAMPLE

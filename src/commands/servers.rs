@@ -25,7 +25,8 @@ pub(crate) struct Servers {
         default_value = DEFAULT
     )]
     pub(crate) names: Vec<String>,
-    /// Use the servers in this grid file, and its certificate unless --tls-cert is given.
+    /// Use the servers in this grid file. The file's certificate is used too, unless --tls-cert is
+    /// given.
     #[arg(long, value_name = "FILE")]
     grid: Option<PathBuf>,
     #[command(flatten)]

@@ -16,8 +16,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Show the status of all servers of a group.
 ///
-/// One server is enough if it was started with --grid, because it knows where to ask the others. A
-/// server that can't be asked is shown as the others see it.
+/// You only need to name one server if it was started with --grid, because it knows the addresses
+/// of the others. An unreachable server is shown as its peers see it.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 EXAMPLE
@@ -25,13 +25,13 @@ EXAMPLE
 
         chatroom status --server 10000,10001,10002
 
-    All servers of a grid's file, updated every second:
+    All servers in a grid file, updated every second:
 
         chatroom status --grid grid.toml --watch
 
 COLUMNS
-    sees                      the servers that are up for this one
-    newest link               how long its youngest link has been up
+    sees                      the servers that this server considers up
+    newest link               how long its most recent link has been up
     slowest link              its longest round trip, measured when the link came up
     bytes behind              the most data that a peer has yet to deliver to this server
     slots behind              the same for a replicated log, in slots
@@ -40,28 +40,28 @@ COLUMNS
                               not ready, for example because its group has no quorum
 
 JSON
-    Each entry of the list `servers` has `id`, `address` and `problem`, which may be null. If
-    the server answered within 3 s, it also has the fields of its reply to `status`, except
-    `clients`, and with TLS `certificate-until`. A replicated log has these fields:
+    Each entry of the list `servers` has `id`, `address` and `problem`, which may be null. If the
+    server answered within 3 s, the entry also has the fields of the reply to `status`, except
+    `clients`. With TLS, it includes `certificate-until`. A replicated log has these fields:
 
     role, leader      leader, candidate, follower or learner; the leader's id
-    ballot            the highest that it has promised, like a term in Raft
+    ballot            the highest ballot that the server has promised, like a term in Raft
     members, quorum   the voters; whether it is connected to a majority of them
     decided, applied  the first slot that it does not know to be decided, or has not applied;
                       a new group and each change of members fill 32 slots with no-ops
     first             the first slot that is still in its log
     log-bytes         the size of that log
     snapshot-bytes    the size of its newest snapshot
-    waiting           how many commands of its clients wait to be decided
+    waiting           the number of client commands that are waiting to be decided
     behind            how many slots each peer lags; a follower knows only the leader's
 
-    A server of agents has these:
+    A server that hosts agents has these fields:
 
     table             the version of the grid's metadata
     leads             up to 200 of the groups that it leads
     lacking           its replicas that could not take over from their leaders
     lost              the groups that have lost too many disks
-    receiving         the progress of the snapshots that it receives
+    receiving         the progress of incoming snapshots
     removed           the servers that have left the grid
     quota             the shards that are nearly-full (from 80 %) or full (from 99 %)
 
@@ -73,7 +73,7 @@ pub(crate) struct Status {
     /// Print one line of JSON, with all fields of each server's status.
     #[arg(long)]
     json: bool,
-    /// Ask again every second, until it is interrupted.
+    /// Refresh every second until interrupted.
     #[arg(long)]
     watch: bool,
     #[command(flatten)]

@@ -16,8 +16,8 @@ use std::process::ExitCode;
 
 /// Broadcast messages: the arguments, or each line of standard input.
 ///
-/// The command exits once the server has accepted all messages. They are then in its log and on
-/// their way to the other servers. It uses the first server that responds.
+/// The command uses the first server that responds, and exits once that server has accepted all
+/// messages. The messages are then in the server's log and on their way to the other servers.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 EXAMPLE
@@ -29,13 +29,13 @@ EXIT STATUS
     1  no server answers, or it refused a text
     2  the command line is wrong")]
 pub(crate) struct Say {
-    /// The message. Without one, every line of standard input is a message.
+    /// The message. If omitted, each line of standard input is sent as a message.
     #[arg(value_name = "TEXT")]
     words: Vec<String>,
     /// Send to a chat room under this user name, instead of broadcasting the bare message.
     #[arg(long = "as", value_name = "NAME", value_parser = Name::new)]
     name: Option<Name>,
-    /// The person's room.
+    /// The room to send to.
     #[arg(long, value_name = "ROOM", default_value = "#lobby", value_parser = Room::typed, requires = "name")]
     room: Room,
     #[command(flatten)]
@@ -44,7 +44,7 @@ pub(crate) struct Say {
 
 /// Print the events of a grid as they happen, one per line.
 ///
-/// The lines are those of the server: `delivered SENDER TEXT`, `up ID`, `down ID` and
+/// Events are printed as the server sends them: `delivered SENDER TEXT`, `up ID`, `down ID` and
 /// `gap SENDER COUNT`. On a terminal, control characters in messages are escaped.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\

@@ -56,7 +56,7 @@ EXAMPLE
         chatroom test bank.py --seeds 1000
         chatroom test bank.py --replay sim-failures/bank-seed-7.plan
 
-    Rehearse the deploy of your changes over the last commit, on the data of a backup:
+    Simulate an upgrade from the last commit to your changes, using the data in a backup:
 
         chatroom test bank.py --old HEAD --from bank.backup --deny-warnings
 
@@ -69,66 +69,71 @@ pub(crate) struct Test {
     /// The application: a Python file, or an executable built with chatroom-entity.
     #[arg(value_name = "APP")]
     application: PathBuf,
-    /// The seeds: the first N, or from A up to but not including B. Each generates other calls and
-    /// faults.
+    /// The seeds: the first N, or from A up to but not including B. Each seed generates different
+    /// calls and faults.
     #[arg(long, value_parser = range, value_name = "N|A..B", default_value = "0..100")]
     seeds: Range<u64>,
-    /// The older spelling of A in `--seeds A..B`.
+    /// The first seed. This is an older way to give A in `--seeds A..B`.
     #[arg(long, value_name = "SEED")]
     first_seed: Option<u32>,
-    /// Run only the calls and faults that a failed test has saved in this file. On a terminal,
-    /// Python's breakpoint() opens the debugger.
+    /// Replay the calls and faults that a failed test saved in this file. On a terminal, Python's
+    /// breakpoint() opens the debugger.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["seeds", "first_seed", "failures"])]
     replay: Option<PathBuf>,
-    /// Show every line of a failure's story, instead of folding what repeats itself.
+    /// Show every line of a failure's trace, instead of collapsing repeated lines.
     #[arg(long)]
     full: bool,
-    /// Show what the application prints in every seed, instead of only in the run that fails.
+    /// Show the application's output for every seed, not only for the failing run.
     #[arg(short = 's', long)]
     no_capture: bool,
-    /// Simulate the deploy of APP over this version: its main file or executable, a folder that has
-    /// it, or a git revision of a Python application. REVISION:PATH names a file that has moved.
+    /// Simulate an upgrade from this version to APP. Give the old main file or executable, a
+    /// directory that contains it, or a git revision of a Python application. Use REVISION:PATH if
+    /// the file has moved.
     #[arg(long, value_name = "FILE|REVISION")]
     old: Option<PathBuf>,
-    /// After the deploy, also go back to the old version.
+    /// After the upgrade, also roll back to the old version.
     #[arg(long, requires = "old")]
     rollback: bool,
-    /// Begin with the entities of this backup, and their timers, tasks and messages in flight.
+    /// Start from the entities in this backup, including their timers, tasks and in-flight
+    /// messages.
     #[arg(long, value_name = "FILE")]
     from: Option<PathBuf>,
-    /// How far a run from a backup looks ahead. The default is 30d.
+    /// How far into the future to simulate when starting from a backup. The default is 30d.
     #[arg(long, value_parser = horizon, value_name = "TIME", requires = "from")]
     horizon: Option<Duration>,
-    /// Exit with status 1 after a warning: about what the test could not judge, or about what may
-    /// be wrong, such as a renamed field. Notes do not count.
+    /// Exit with status 1 if there are warnings. A warning reports something that the test could
+    /// not check, or that may be wrong, such as a renamed field. Notes do not count as warnings.
     #[arg(long)]
     deny_warnings: bool,
-    /// Accept the warnings of this name, or only those about one subject, as in
+    /// Accept all warnings with this name, or only those about one subject, as in
     /// renamed-field:Order.total. May be repeated.
     #[arg(long, value_name = "NAME[:SUBJECT]")]
     accept: Vec<Acceptance>,
-    /// A further Python file with invariants, workloads or mocks. May be repeated.
+    /// An additional Python file with invariants, workloads or mocks. May be repeated.
     #[arg(long, value_name = "FILE")]
     tests: Vec<PathBuf>,
-    /// A grid file with the agents that entities ask, and the routes to them.
+    /// A grid file that defines the agents that entities send requests to, and the routes to those
+    /// agents.
     #[arg(long, value_name = "FILE")]
     grid: Option<PathBuf>,
-    /// The folder in which a failure is saved.
+    /// The directory in which failures are saved.
     #[arg(long, value_name = "FOLDER", default_value = "sim-failures")]
     failures: PathBuf,
-    /// After how much real time a handler counts as hanging, such as 30s or 2m.
+    /// The wall-clock time after which a handler is considered hung, such as 30s or 2m.
     #[arg(long, value_parser = timeout, value_name = "TIME", default_value = HANG_AFTER)]
     hang_after: Duration,
-    /// How long a Python handler may sleep before it is stopped and tried again, as with `chatroom
-    /// run`. The default is 30s, with only a warning for a handler that always needs longer.
+    /// How long a Python handler may sleep before it is stopped and retried, as with
+    /// `chatroom run`. The default is 30s. Unless you set this option, a handler that always needs
+    /// longer causes only a warning.
     #[arg(long, value_parser = timeout, value_name = "TIME")]
     call_timeout: Option<Duration>,
-    /// Lower a limit, as in state=2KiB for each state, or quota=10KiB for all data of a type. May be
-    /// repeated. Without the first, the test looks for collections that have no bound.
+    /// Lower a limit, as in state=2KiB for each state, or quota=10KiB for all data of a type. May
+    /// be repeated. Unless state= is set, the test also checks for unbounded collections.
     #[arg(long, value_parser = limit, value_name = "NAME=SIZE", conflicts_with = "replay")]
     limit: Vec<Limit>,
-    /// How many seeds run at once, each in a worker of its own. The default is 1, or with --from
-    /// the number of processors. The report does not depend on it, unless the seeds share files.
+    /// The number of seeds to run in parallel, each in its own worker. The default is 1, or the
+    /// number of processors with --from. This does not affect the report, unless the seeds share
+    /// files.
     #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(1..=256))]
     jobs: Option<u16>,
 }

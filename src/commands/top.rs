@@ -17,10 +17,10 @@ use std::sync::mpsc::sync_channel;
 use std::thread;
 use std::time::Duration;
 
-/// Show the status of all servers of a group on the whole terminal, and keep it up to date.
+/// Show a live, full-screen view of the status of all servers in a group.
 ///
-/// It is the table that `chatroom status` prints, whose --help explains the columns, with the
-/// servers that have a problem first. The arrow keys scroll, and `q` ends it. If standard output is
+/// This shows the same table as `chatroom status`, whose --help explains the columns. Servers with
+/// a problem are listed first. Use the arrow keys to scroll, and `q` to quit. If standard output is
 /// not a terminal, the table is printed once.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
@@ -29,7 +29,7 @@ EXAMPLE
 
         chatroom top --server 10000,10001,10002 --every 500ms
 
-    All servers of a grid's file:
+    All servers in a grid file:
 
         chatroom top --grid grid.toml
 
@@ -38,7 +38,7 @@ EXIT STATUS
     1  the printed table has a `!` or no server answered; a file or the terminal can't be used
     2  the command line or the grid's file is wrong")]
 pub(crate) struct Top {
-    /// The time from an answer to the next request, such as 500ms or 2s.
+    /// The delay between a reply and the next request, such as 500ms or 2s.
     #[arg(long, value_parser = duration, default_value = "1s")]
     every: Duration,
     #[command(flatten)]

@@ -33,12 +33,12 @@ const MAX_TRACE: usize = 256 << 20;
 ///
 /// Prints the address of a page that shows the servers, their links and their logs live. There you
 /// can kill, stop and restart servers, cut and slow down links, and save all these actions as a
-/// plan for `chatroom sim replay`. Ctrl-C ends the page and all servers.
+/// plan for `chatroom sim replay`. Ctrl-C stops the page and all servers.
 ///
-/// With --grid the page shows a grid that runs elsewhere, with --recording a past run, and with
-/// --script the run of a lab's script.
+/// With --grid, the page shows a grid that runs elsewhere. With --recording it shows a past run,
+/// and with --script it shows the run of a lab script.
 ///
-/// The page can only be opened on this machine, and only at this address.
+/// The page can only be opened on this machine, and only at the printed address.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 EXAMPLE
@@ -46,7 +46,7 @@ EXAMPLE
 
         chatroom up 7 --protocol paxos
 
-    A shop of agents to move, replicate and split, and one with a bug for the checker to find:
+    A demo shop whose agents you can move, replicate and split, then the same with an injected bug:
 
         chatroom up --protocol agents
         chatroom up --protocol agents --broken all-send
@@ -86,9 +86,10 @@ pub(crate) struct Up {
         conflicts_with_all = ["order", "runtime", "grid", "recording"]
     )]
     foreign: Option<PathBuf>,
-    /// Run a script of the lab chat, commit, paxos or chain as `chatroom master` does, and show it.
-    /// The lab and the number of servers follow from the script. With this option, --servers may
-    /// be an archive, and is built and run in the sandbox of `chatroom grade`.
+    /// Run a script for the chat, commit, paxos or chain lab as `chatroom master` does, and show
+    /// the run. The lab and the number of servers are inferred from the script. With this option,
+    /// --servers may name an archive, and the servers are built and run in the sandbox of
+    /// `chatroom grade`.
     #[arg(
         long,
         value_name = "FILE",
@@ -102,7 +103,7 @@ pub(crate) struct Up {
     /// The port of the page, or 0 for any free one.
     #[arg(long, default_value_t = 0)]
     port: u16,
-    /// Watch the grid in this file, which runs elsewhere, and start nothing.
+    /// Watch the already running grid that this file describes, instead of starting servers.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["servers", "protocol", "order", "runtime"])]
     grid: Option<PathBuf>,
     /// What the page may do to the watched grid: read, write (send messages) or admin (also crash
@@ -112,13 +113,13 @@ pub(crate) struct Up {
     #[arg(long, default_value = "write", requires = "grid")]
     #[arg(value_parser = PossibleValuesParser::new(ROLES).map(|name| known_role(&name)))]
     role: Role,
-    /// The page's certificate, instead of the one in the grid's file.
+    /// The page's certificate, instead of the one in the grid file.
     #[arg(long, value_name = "FILE", requires_all = ["grid", "tls_key"])]
     tls_cert: Option<PathBuf>,
     /// The private key of that certificate.
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
     tls_key: Option<PathBuf>,
-    /// Show a past run: recordings by `serve --record`, one file per server, or the output of
+    /// Show a past run: recordings made by `serve --record`, one file per server, or the output of
     /// `chatroom sim trace --format json`.
     #[arg(
         long,

@@ -14,9 +14,10 @@ use std::time::Duration;
 #[command(next_help_heading = "HTTP")]
 #[group(id = "http-options")]
 pub struct Options {
-    /// Serve calls and events over HTTP at IP:PORT, or at a PORT of 127.0.0.1.
+    /// Serve calls and events over HTTP on IP:PORT, or on 127.0.0.1 if only PORT is given.
     ///
-    /// If the grid uses TLS, this is HTTPS, and each client needs a certificate of the grid.
+    /// If the grid uses TLS, the gateway serves HTTPS, and each client needs a certificate issued
+    /// for the grid.
     #[arg(long, value_name = "ADDRESS", value_parser = parse_address)]
     http: Option<SocketAddr>,
     /// Also serve the files in this directory, such as a web page that calls entities.
@@ -26,25 +27,25 @@ pub struct Options {
     /// repeated.
     #[arg(long, value_name = "NAME", requires = "http", value_parser = parse_host)]
     pub(crate) http_host: Vec<String>,
-    /// Let web pages of this origin, such as `https://shop.example.org`, use entities. May be
+    /// Let web pages from this origin, such as `https://shop.example.org`, use entities. May be
     /// repeated.
     #[arg(long, value_name = "ORIGIN", requires = "http", value_parser = parse_origin)]
     pub(crate) http_origin: Vec<String>,
-    /// Allow plain HTTP at an address other than loopback, or HTTPS that authenticates nobody.
-    /// Without a hook in the application, whoever reaches it can call every public handler, and read
-    /// all events.
+    /// Allow plain HTTP on a non-loopback address, or HTTPS without client authentication. Unless
+    /// the application has an authorization hook, anyone who can reach the address can call every
+    /// public handler and read all events.
     #[arg(long, requires = "http")]
     http_insecure: bool,
-    /// How long to wait for a call's result, for a request's head or body, and for a client that
+    /// How long to wait for a call's result, for a request's headers or body, and for a client that
     /// has stopped reading.
     #[arg(long, value_name = "TIME", default_value = "60s", value_parser = parse_timeout)]
     pub(crate) http_timeout: Duration,
-    /// The maximum number of HTTP connections. Event streams may take seven eighths of them.
+    /// The maximum number of HTTP connections. Event streams may use up to seven eighths of them.
     #[arg(long, value_name = "N", default_value_t = 16_384)]
     #[arg(value_parser = clap::value_parser!(u32).range(8..=MAX_CONNECTIONS))]
     pub(crate) http_max_connections: u32,
-    /// Log each HTTP request at the level info, with its route, type, handler, status, duration and
-    /// the client's address. Keys, arguments, headers and callers are left out.
+    /// Log each HTTP request at info level, with its route, type, handler, status, duration and the
+    /// client's address. Keys, arguments, headers and callers are not logged.
     #[arg(long, requires = "http")]
     pub(crate) http_access_log: bool,
     #[arg(skip)]

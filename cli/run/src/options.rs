@@ -15,15 +15,17 @@ pub struct Options {
     /// The application: a Python file, or an executable that was built with `chatroom-entity`.
     #[arg(value_name = "APP", required = true)]
     pub(crate) application: Option<PathBuf>,
-    /// How long one run of a handler may take. A call that exceeds this is stopped, and tried again.
+    /// The timeout for one attempt to run a handler. A call that exceeds it is stopped and retried.
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = positive_duration)]
     pub(crate) call_timeout: Duration,
-    /// How many worker processes share the calls. More than one helps if handlers compute.
+    /// The number of worker processes. Use more than one if handlers are CPU-bound.
     #[arg(long, value_name = "N", default_value = "1", value_parser = value_parser!(u8).range(1..=32))]
     pub(crate) workers: u8,
-    /// The most calls that one worker runs at once. Others wait, and their timeout does not run.
+    /// The maximum number of calls that one worker runs concurrently. Further calls are queued, and
+    /// time in the queue does not count towards their timeout.
     ///
-    /// The gateway's hook may run as many times beside them, so that it can call entities.
+    /// The gateway's authorization hook has a separate limit of the same size, so that the hook can
+    /// call entities.
     #[arg(long, value_name = "N", default_value = "4096", value_parser = value_parser!(u16).range(1..=4096))]
     pub(crate) concurrency: u16,
     /// Do not watch the code for changes. SIGHUP still reloads it.
@@ -47,11 +49,11 @@ pub struct Options {
         default_value = "text"
     )]
     pub(crate) log_format: LogFormat,
-    /// Serve `GET /metrics` for Prometheus on this address, with the metrics of this process and its
-    /// HTTP gateway. Anybody who reaches it can read them.
+    /// Serve Prometheus metrics for this process and its HTTP gateway at `GET /metrics` on this
+    /// address. Anyone who can reach the address can read them.
     #[arg(long, value_name = "ADDRESS:PORT")]
     pub(crate) metrics: Option<SocketAddr>,
-    /// Be the process that kills the children of a supervisor after its exit.
+    /// Run as the process that kills a supervisor's children after the supervisor exits.
     #[arg(long, hide = true, exclusive = true)]
     pub(crate) reaper: bool,
     #[command(flatten)]
@@ -74,8 +76,8 @@ pub(crate) struct HttpsOptions {
     /// The private key of that certificate, in PEM.
     #[arg(long, value_name = "FILE", requires = "http_cert")]
     pub(crate) http_key: Option<PathBuf>,
-    /// In a grid with TLS, do not ask HTTPS clients for certificates. The application's hook then
-    /// decides who may do what.
+    /// In a grid with TLS, do not ask HTTPS clients for certificates. The application's
+    /// authorization hook then decides who may do what.
     #[arg(long, requires = "http")]
     pub(crate) http_no_client_certs: bool,
 }
@@ -91,11 +93,11 @@ impl HttpsOptions {
 #[command(next_help_heading = "Local servers")]
 #[group(conflicts_with = "grid")]
 pub(crate) struct LocalOptions {
-    /// The folder for the data and for grid.toml, which remembers the number and addresses of the
+    /// The directory for the data and for grid.toml, which records the number and addresses of the
     /// servers [default: bank.state for bank.py, shop.main.state for the module shop.main].
     #[arg(long, value_name = "DIR")]
     pub(crate) state: Option<PathBuf>,
-    /// The number of servers in a new folder [default: 1].
+    /// The number of servers, when a new state directory is created [default: 1].
     #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(1..=9))]
     pub(crate) servers: Option<u16>,
     /// The loopback address of the servers [default: 127.0.0.1].
@@ -104,7 +106,8 @@ pub(crate) struct LocalOptions {
     /// The client port of server 0. Server ID uses PORT + ID [default: 10000].
     #[arg(long, value_parser = value_parser!(u16).range(1..=65500))]
     pub(crate) port: Option<u16>,
-    /// The link port of server 0. Server ID uses BASE + ID [default: 3000].
+    /// The port on which server 0 accepts links from peers. Server ID uses BASE + ID [default:
+    /// 3000].
     #[arg(long, value_name = "BASE", value_parser = value_parser!(u16).range(1..=65500))]
     pub(crate) base_port: Option<u16>,
     /// The runtime of the servers [default: std].
@@ -115,10 +118,10 @@ pub(crate) struct LocalOptions {
 #[derive(Debug, Args)]
 #[command(next_help_heading = "A server that runs separately")]
 pub(crate) struct AttachOptions {
-    /// Start no servers, and work for the server of this grid file that runs on this host.
+    /// Instead of starting servers, attach to the server in this grid file that runs on this host.
     #[arg(long, value_name = "FILE")]
     pub(crate) grid: Option<PathBuf>,
-    /// The id of that server.
+    /// The id of the server to attach to.
     #[arg(long, requires = "grid")]
     pub(crate) id: Option<u32>,
     /// Take the id from the end of the host name, as in `chatroom-2` in a StatefulSet.

@@ -85,7 +85,7 @@ pub fn replay_agents(
 pub fn commands() -> Vec<Command> {
     let grid = Arg::new("grid").long("grid").value_name("GRID");
     let grid = grid.required(true).value_parser(value_parser!(PathBuf));
-    let grid = grid.help("The grid's file, with the agents that the recorded servers had");
+    let grid = grid.help("The grid file, with the agents that the recorded servers had");
     let zone = Arg::new("zone").long("zone").value_name("NAME");
     let zone = zone.help("The --zone of the recorded server, if it had one");
     let own = own::commands::<Agents>().into_iter();

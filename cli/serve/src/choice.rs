@@ -33,7 +33,7 @@ macro_rules! protocols {
             Kv: "kv", Paxos<Sessions<KeyValue>>, ["durability", "members", "state"],
                 replicated::<Sessions<KeyValue>>, replicated::<Store>;
 
-            /// The agents (replicated services) that the grid's file defines. The default if it
+            /// The agents (replicated services) that the grid file defines. The default if it
             /// defines any.
             Agents: "agents", Agents, ["durability", "record", "state", "zone", "suspend-agent", "accept-replay"],
                 agents, agents;

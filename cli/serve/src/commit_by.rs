@@ -8,10 +8,12 @@ pub enum CommitBy {
     /// Two-phase commit: blocks while server 0 is down.
     #[value(name = "2pc")]
     TwoPhases,
-    /// Three-phase commit: survives any crash, but a network partition may split the decision.
+    /// Three-phase commit: survives any crash, but a network partition may cause conflicting
+    /// decisions.
     #[value(name = "3pc")]
     ThreePhases,
-    /// Paxos Commit: makes progress while a majority is up, and never splits.
+    /// Paxos Commit: makes progress while a majority is up, and never reaches conflicting
+    /// decisions.
     #[value(name = "paxos")]
     Paxos,
 }

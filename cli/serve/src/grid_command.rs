@@ -19,29 +19,29 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// Check a grid's file, or print an example.
+/// Check a grid file, or print an example.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 EXAMPLE
-    A grid of three on this machine, with its second server in the foreground:
+    Create a grid of three on this machine, and run its second server in the foreground:
 
         chatroom grid example 3 > grid.toml
         chatroom grid check grid.toml
         chatroom serve --grid grid.toml --id 1
 
 THE FILE
-    Every host has the same file, in which ids count from 0 without a gap. Peers dial a server
-    at its `address`, which defaults to `listen`. Most options of `serve`, but not those for
-    recovery, can stand at the top or in one server's entry. Sizes take the units KiB, MiB and
-    GiB, and times ms, s, m, h and d. Only sizes and a server's own timeouts may lack a unit,
-    and are then in bytes and milliseconds.
+    Every host uses the same file. Server ids are consecutive, starting at 0. Peers dial a server at
+    its `address`, which defaults to `listen`. Most options of `serve` can be set at the top level
+    or in one server's entry, but the recovery options cannot. Sizes take the units KiB, MiB and
+    GiB, and times take ms, s, m, h and d. The unit is optional only for sizes (bytes) and for a
+    server's own timeouts (milliseconds).
 
     All servers need the same `commit` and `members`. Their `times`, `heartbeat` and `suspicion`
     may differ while you roll out a change. `check` warns of a difference in any of these.
 
-    A server's folder under `state` has the grid's name in its own, so rename both together. It
-    has mode 700, and its files and recordings 600. The folders above it follow the umask, so
-    that several users can share them.
+    The name of a server's directory under `state` includes the grid's name, so rename both
+    together. The directory has mode 700, and the server's files and recordings have mode 600.
+    Parent directories follow the umask, so that several users can share them.
 
 EXIT STATUS
     0  the file is valid, perhaps with warnings, or was printed
@@ -64,9 +64,9 @@ pub type Simulator = fn(&Path, (Composition, u32), Duration) -> Result<ExitCode,
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Check a file, and report mistakes with their lines.
+    /// Check a grid file, and report errors with their line numbers.
     Check {
-        /// The file.
+        /// The grid file.
         file: PathBuf,
         /// Also simulate the file's agents for this long, such as 60s, while servers, disks and
         /// links fail. Everything that clients and agents receive is checked against a reference
@@ -80,7 +80,7 @@ enum Action {
         #[arg(value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_SERVERS)))]
         servers: u32,
     },
-    /// List the types of agents, with their messages.
+    /// List the agent types and their messages.
     Types,
     WhatIf(WhatIf),
 }

@@ -15,8 +15,8 @@ const BUFFERED_LINES: usize = 1024;
 pub enum Verbosity {
     /// Nothing.
     Off,
-    /// Hangs, and recordings that ended before their server. Fatal errors are printed at every
-    /// level.
+    /// Hangs, and recordings that stopped while the server was still running. Fatal errors are
+    /// printed at every level.
     Error,
     /// Conditions that an operator should look into.
     Warn,
@@ -29,7 +29,7 @@ pub enum Verbosity {
 /// The format of log lines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum LogFormat {
-    /// Plain text, or fields if standard error goes to the journal of systemd.
+    /// Plain text, or structured fields if standard error goes to the systemd journal.
     Text,
     /// One JSON object per line.
     Json,

@@ -55,7 +55,7 @@ pub(crate) struct ServeOptions {
 
     /// Read the grid from a file, instead of N and PORT.
     ///
-    /// The file has the grid's name and the addresses and options of its servers;
+    /// The file contains the grid's name and the addresses and options of its servers;
     /// `chatroom grid example 3` prints one. The command line takes precedence, then the
     /// environment, then the server's own table in the file, then the file's options for all
     /// servers.
@@ -66,7 +66,7 @@ pub(crate) struct ServeOptions {
         help_heading = "Grid"
     )]
     pub(crate) grid: Option<PathBuf>,
-    /// Reload the grid's file whenever it changes, not only on SIGHUP. The file is checked once a
+    /// Reload the grid file whenever it changes, not only on SIGHUP. The file is checked once a
     /// second.
     #[arg(
         long,
@@ -75,7 +75,7 @@ pub(crate) struct ServeOptions {
         help_heading = "Grid"
     )]
     pub(crate) watch_grid: bool,
-    /// The id of this server in the grid's file.
+    /// The id of this server in the grid file.
     #[arg(
         id = "id",
         long = "id",
@@ -114,10 +114,10 @@ pub(crate) struct ServeOptions {
         value_parser = expecting::<SocketAddr>("an address with a port, such as 127.0.0.1:10000 or [::1]:10000")
     )]
     pub(crate) clients: Option<SocketAddr>,
-    /// Dial a server at another address than the grid's, as in `0=192.0.2.1:3000`.
+    /// Override the address at which a peer is dialled, as in `0=192.0.2.1:3000`.
     ///
-    /// For relays, and for servers that reach each other at different addresses. A host name is
-    /// resolved again when it is dialled.
+    /// Use this with relays, or when servers reach each other at different addresses. A host name
+    /// is resolved again when it is dialled.
     #[arg(
         long,
         env = "CHATROOM_ROUTE",
@@ -128,11 +128,10 @@ pub(crate) struct ServeOptions {
     )]
     pub(crate) route: Vec<Route>,
 
-    /// The protocol to run, the same on all servers of a grid.
+    /// The protocol to run. All servers of a grid must use the same protocol.
     #[arg(long, env = "CHATROOM_PROTOCOL", value_enum, default_value = "chat")]
     pub(crate) protocol: Choice,
-    /// This server's failure domain, unless the grid's file sets its `zone` (--protocol agents
-    /// only).
+    /// This server's failure domain, unless the grid file sets its `zone` (--protocol agents only).
     ///
     /// Use this where a scheduler, such as Kubernetes, decides where a server runs. If one server
     /// has this option, all need it.
@@ -185,8 +184,9 @@ pub(crate) struct ServeOptions {
     pub(crate) framing: Frame,
     /// The initial voters of a new group, as in 0,1,2 (--protocol paxos and kv, and --order total).
     ///
-    /// The default is every server of the grid. With this option the group starts once all of these
-    /// are up at the same time; later, `add`, `remove` and `replace` change the voters.
+    /// By default, every server of the grid is a voter. With this option, the group starts once all
+    /// the listed servers are up at the same time. Use `add`, `remove` and `replace` to change the
+    /// voters later.
     #[arg(
         long,
         env = "CHATROOM_MEMBERS",
@@ -208,17 +208,20 @@ pub(crate) struct ServeOptions {
     /// The directory for persistent state (--protocol commit, paxos and kv, --order total, and
     /// agents).
     ///
-    /// Each server uses its own folder in DIR: HOST/BASE-PROTOCOL-ID, or GRID-PROTOCOL-ID with
-    /// --grid. If that folder is missing, but another one was written by a server with the same id
-    /// and port, the server refuses to start, so that renaming a grid does not lose its data. Only
-    /// the server's user may read the files. An installed program has no default; a program that
-    /// runs from cargo's `target` folder uses `target/state`.
+    /// Each server uses its own subdirectory of DIR: HOST/BASE-PROTOCOL-ID, or GRID-PROTOCOL-ID
+    /// with --grid. If that subdirectory is missing, but another one was written by a server with
+    /// the same id and port, the server refuses to start, so that renaming a grid does not lose its
+    /// data. Only the server's user may read the files.
+    ///
+    /// There is no default, unless the program runs from cargo's `target` directory, in which case
+    /// it uses `target/state`.
     #[arg(long, env = "CHATROOM_STATE", value_name = "DIR")]
     pub(crate) state: Option<PathBuf>,
     /// The runtime of the server. It makes no difference to clients and peers.
     #[arg(long, env = "CHATROOM_RUNTIME", value_enum, default_value = "std")]
     pub(crate) runtime: Runtime,
-    /// The IP address on which all servers of the grid accept links and clients, without --grid.
+    /// The IP address on which all servers of the grid accept links and clients when --grid is not
+    /// used.
     ///
     /// All servers then run on one machine. An address that is not a loopback address also requires
     /// --expose.
@@ -235,13 +238,13 @@ pub(crate) struct ServeOptions {
     /// Without TLS, such addresses for links and clients also require --insecure.
     #[arg(long, env = "CHATROOM_EXPOSE", value_parser = Switch)]
     pub(crate) expose: bool,
-    /// Allow the addresses of --expose without TLS.
+    /// Allow --expose without TLS.
     ///
-    /// Nothing is encrypted or authenticated then: anyone who can reach the ports can read every
-    /// message, broadcast in any server's name, and crash the server.
+    /// Traffic is then neither encrypted nor authenticated: anyone who can reach the ports can read
+    /// every message, broadcast in any server's name, and crash the server.
     #[arg(long, env = "CHATROOM_INSECURE", value_parser = Switch)]
     pub(crate) insecure: bool,
-    /// The link port of server 0. Server ID uses BASE + ID.
+    /// The port on which server 0 accepts links from peers. Server ID uses BASE + ID.
     #[arg(
         long,
         env = "CHATROOM_BASE_PORT",
@@ -268,7 +271,7 @@ pub(crate) struct ServeOptions {
         default_value = "text"
     )]
     pub(crate) log_format: LogFormat,
-    /// The seed for the random jitter between dials.
+    /// The seed for the random jitter between connection attempts.
     #[arg(long, env = "CHATROOM_SEED", default_value_t = 0)]
     pub(crate) seed: u64,
     /// Record every call into the protocol and its outputs in FILE.
@@ -281,8 +284,8 @@ pub(crate) struct ServeOptions {
     /// `/healthz` and `/readyz` are served too, for `chatroom health`.
     ///
     /// The scraper's Accept header selects the format. The values are updated when the server is
-    /// active, at most four times a second, so they are at most 250 ms and a heartbeat old. An
-    /// address that is not a loopback address also requires --expose.
+    /// active, at most four times a second, so they are at most 250 ms plus one heartbeat interval
+    /// old. An address that is not a loopback address also requires --expose.
     #[arg(
         long,
         env = "CHATROOM_METRICS",

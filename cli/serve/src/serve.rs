@@ -11,22 +11,24 @@ use std::sync::OnceLock;
 
 /// Run one server of a grid.
 ///
-/// A grid is a cluster in which every server has a connection, called a link, to every other one.
-/// Server ID of N accepts links from servers with higher ids on port BASE + ID, dials those with
-/// lower ids, and accepts commands from clients on PORT, one per line. The chat's commands are
-/// `get`, `alive`, `broadcast TEXT`, `crash` and `watch`. On SIGINT, SIGTERM or SIGHUP the server
-/// sends all messages that it has accepted, then exits. Under `nohup`, SIGHUP stays ignored.
+/// A grid is a cluster in which every server has a connection, called a link, to every other
+/// server. Each server accepts links from servers with higher ids on port BASE + ID, dials the
+/// servers with lower ids, and accepts commands from clients on PORT, one per line. The chat's
+/// commands are `get`, `alive`, `broadcast TEXT`, `crash` and `watch`.
 ///
-/// With --grid, SIGHUP reloads the file instead. The server then follows peers that were added,
-/// removed or moved, and keeps its links to all others.
+/// On SIGINT, SIGTERM or SIGHUP the server sends all messages that it has accepted, then exits.
+/// Under `nohup`, SIGHUP stays ignored.
+///
+/// With --grid, SIGHUP reloads the grid file instead. The server updates its links to peers that
+/// were added, removed or moved, and keeps all other links open.
 ///
 /// Every option can also be set by the environment variable shown with it. An empty variable counts
-/// as unset; an unknown one that begins with CHATROOM_ is an error. An option without a value is
-/// switched on by 1, true, yes, on, t or y, and off by 0, false, no, off, f or n.
+/// as unset; an unknown one that begins with CHATROOM_ is an error. A flag is switched on by 1,
+/// true, yes, on, t or y, and off by 0, false, no, off, f or n.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 FORMER NAMES
-    These names from earlier releases still work, also as keys in the grid's file:
+    These names from earlier releases still work, including as keys in the grid file:
 
     --masters       is now --clients       [env: CHATROOM_MASTERS=]
     --max-masters   is now --max-clients   [env: CHATROOM_MAX_MASTERS=]
@@ -42,7 +44,7 @@ EXAMPLE
         CHATROOM_HOST=127.0.0.2 CHATROOM_LOG=info chatroom serve 1 3 10001
 
 UNITS
-    A number of bytes may have a unit, as in 256MiB, and so may a time, as in 2s.
+    Sizes and times accept a unit, as in 256MiB or 2s.
 
 EXIT STATUS
     0  shut down by SIGINT, SIGTERM or SIGHUP

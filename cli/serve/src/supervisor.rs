@@ -14,9 +14,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 /// The options that bring a grid back despite a faulty agent.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Recovery {
-    /// Run none of this agent's code, because it hangs (--protocol agents only).
+    /// Suspend an agent that hangs, so that none of its code runs (--protocol agents only).
     ///
-    /// The server keeps the agent's data, answers its clients with an error, and runs all other
+    /// The server keeps the agent's data, returns errors to the agent's clients, and runs all other
     /// agents. The agent can then be fixed or deleted. May be repeated.
     #[arg(
         id = "suspend-agent",
@@ -27,8 +27,8 @@ pub(crate) struct Recovery {
         help_heading = "Recovery"
     )]
     suspended: Vec<String>,
-    /// Start even if replaying this agent's stored log gives other results than the agent
-    /// originally produced (--protocol agents only).
+    /// Start even if replaying this agent's stored log gives different results from those that the
+    /// agent originally produced (--protocol agents only).
     ///
     /// The agent's state may then contradict replies and messages that it has already sent. May be
     /// repeated.

@@ -55,9 +55,9 @@ pub(crate) struct Tls {
     tls_key: Option<PathBuf>,
     /// The trusted certificate authorities, in PEM.
     ///
-    /// The server reloads all TLS files when they change. Changes apply to new connections at once.
-    /// Existing connections that are no longer valid are closed within a second, or within 6
-    /// seconds if another host changed the files.
+    /// The server reloads all TLS files when they change. Changes apply to new connections
+    /// immediately. Existing connections that are no longer valid are closed within a second, or
+    /// within 6 seconds if another host changed the files.
     #[arg(long, env = "CHATROOM_TLS_CA", value_name = "FILE")]
     tls_ca: Option<PathBuf>,
     /// Certificate revocation lists, in PEM. A certificate in any of them is refused.

@@ -9,9 +9,9 @@ use std::process::ExitCode;
 /// Replay recorded client requests against the agents in FILE, and list the replies that differ
 /// from the recorded ones.
 ///
-/// A simulated grid with the agents in FILE starts empty, and receives all requests in their
+/// A simulated grid with the agents from FILE starts empty, and receives all requests in their
 /// recorded order: once without faults, and once for each fault. A fault begins halfway through the
-/// requests and lasts three seconds. Clients of a server that is down use the next server.
+/// requests and lasts three seconds. Clients of a server that is down fail over to the next server.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 EXAMPLE
@@ -24,7 +24,7 @@ EXIT STATUS
     2  the file or the command line is wrong")]
 #[non_exhaustive]
 pub struct WhatIf {
-    /// The grid's file, with the agents to try.
+    /// The grid file that defines the agents to try.
     pub file: PathBuf,
     /// The recordings of the servers, made by `serve --record`.
     #[arg(value_name = "RECORDING", required = true)]
@@ -51,7 +51,7 @@ pub enum FaultKind {
     Crash,
     /// Partition one server from the others. There is one run for each server.
     Cut,
-    /// All servers lose power at once.
+    /// All servers lose power simultaneously.
     Power,
 }
 

@@ -13,11 +13,11 @@ use std::fs;
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// Try every order of a few events on a small grid.
+/// Explore every interleaving of a few events on a small grid.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 EXAMPLE
-    All that two messages and a crash can do to three servers:
+    Explore every outcome of two messages and one crash on three servers:
 
         chatroom sim explore --servers 3 --messages 2 --crashes 1
 
@@ -40,19 +40,19 @@ pub(crate) struct Explore {
     /// The number of client commands in total: broadcasts, songs to add or messages.
     #[arg(long, default_value_t = 2, value_parser = events())]
     messages: u8,
-    /// The number of servers killed in total.
+    /// The total number of server crashes.
     #[arg(long, default_value_t = 1, value_parser = events())]
     crashes: u8,
-    /// The number of killed servers that start again; all by default.
+    /// How many of the crashed servers restart. By default, all do.
     #[arg(long, value_parser = events())]
     restarts: Option<u8>,
-    /// The number of links between live servers that break in total.
+    /// The total number of link failures between live servers.
     #[arg(long, default_value_t = 0, value_parser = events())]
     losses: u8,
     /// The initial state: all servers linked, or all down.
     #[arg(long, value_enum, default_value = "linked")]
     from: From,
-    /// Also try the orders of independent steps: slower, and finds the same states.
+    /// Also explore every order of independent steps. This is slower, and finds the same states.
     #[arg(long)]
     unreduced: bool,
     /// Give up after this many states.

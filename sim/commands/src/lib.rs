@@ -46,7 +46,7 @@ use std::process::ExitCode;
 use std::str::FromStr;
 use std::sync::OnceLock;
 
-/// Simulate grids: many seeds, one plan, or the lab's scripts.
+/// Simulate a grid from random seeds, a saved plan or a lab script.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 EXAMPLE
@@ -56,7 +56,7 @@ EXAMPLE
         chatroom sim replay sim-failures/3-fifo-seed-77.plan
         chatroom sim trace sim-failures/3-fifo-seed-77.plan
 
-    Three-phase commit under crashes, Paxos Commit and the replicated log under everything:
+    Test three-phase commit under crashes, and Paxos Commit and the replicated log under all faults:
 
         chatroom sim sweep --protocol commit --profile crash
         chatroom sim sweep --protocol commit --commit paxos --profile chaos
@@ -81,7 +81,7 @@ enum Command {
     /// Simulate the faults and client requests that one seed generates, and check the run.
     #[command(after_long_help = "\
 EXAMPLE
-    A seed that a sweep found, its plan kept:
+    Rerun a seed that a sweep found, and save its plan:
 
         chatroom sim run --seed 77 --profile chaos --output 77.plan
 
@@ -93,11 +93,11 @@ EXIT STATUS
     /// Simulate many seeds in parallel, and stop at the first violation.
     #[command(after_long_help = "\
 EXAMPLE
-    As many of a million seeds as ten minutes allow, on two threads:
+    Run up to a million seeds on two threads, for at most ten minutes:
 
         chatroom sim sweep --seeds 0..1000000 --jobs 2 --time 10m
 
-    One of sixteen machines' parts of a billion, its report for `chatroom sim merge`:
+    Run one of sixteen shards of a billion seeds, with a report for `chatroom sim merge`:
 
         chatroom sim sweep --seeds 0..1000000000 --shard 3/16 --json > 3.json
 
@@ -109,7 +109,7 @@ EXIT STATUS
     /// Combine the reports of a sweep's shards.
     #[command(after_long_help = "\
 EXAMPLE
-    Two machines' parts:
+    Merge the reports from two machines:
 
         chatroom sim sweep --shard 0/2 --json > 0.json
         chatroom sim sweep --shard 1/2 --json > 1.json
@@ -142,10 +142,10 @@ EXIT STATUS
     Shrink(With<Shrink>),
     /// Run scripts for `chatroom master`, in simulated time.
     Script(Script),
-    /// Print everything that happens in the run of a plan.
+    /// Run a plan and print every event.
     #[command(after_long_help = "\
 EXAMPLE
-    A page for a browser:
+    Draw a run as an HTML page:
 
         chatroom sim trace sim-failures/3-fifo-seed-77.plan --format html > 77.html
 
@@ -154,7 +154,7 @@ EXIT STATUS
     1  a property was violated, or the plan could not be read
     2  the command line is wrong")]
     Trace(With<Trace>),
-    /// Run each seed twice, and compare everything that happened.
+    /// Run each seed twice and compare all events.
     #[command(after_long_help = "\
 EXAMPLE
     chatroom sim check-determinism --seeds 0..1000 --profile chaos
@@ -165,10 +165,11 @@ EXIT STATUS
     2  the command line is wrong")]
     CheckDeterminism(With<CheckDeterminism>),
     Explore(Explore),
-    /// List the bugs that --broken can inject, each with the properties that a sweep reports.
+    /// List the bugs that --broken can inject, and the property violations that a sweep reports for
+    /// each.
     #[command(after_long_help = "\
 EXAMPLE
-    The names, and what becomes of one of them:
+    List the bugs, then inject one:
 
         chatroom sim broken
         chatroom sim sweep --broken twice
@@ -199,7 +200,7 @@ struct ServerOptions {
     /// Inject this bug into the servers. `chatroom sim broken` lists the names.
     #[arg(long, value_name = "NAME")]
     broken: Option<InjectedBug>,
-    /// Simulate the agents of this grid's file.
+    /// Simulate the agents defined in this grid file.
     #[cfg(unix)]
     #[arg(long, value_name = "FILE", conflicts_with_all = ["protocol", "order", "commit", "broken"])]
     grid: Option<PathBuf>,

@@ -20,12 +20,12 @@ use std::process::ExitCode;
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 EXAMPLE
-    Every script of the lab, on a hundred networks each:
+    Run every lab script with a hundred network seeds each:
 
         chatroom lab course
         chatroom sim script --seeds 0..100 course/tests/*.input
 
-    One script, drawn, and kept as a plan to be changed and replayed:
+    Draw one script's run, and save it as a plan to edit and replay:
 
         chatroom sim script course/tests/message.input --format html --output run.plan > run.html
 
@@ -34,19 +34,20 @@ EXIT STATUS
     1  one did not, or a file could not be read
     2  the command line is wrong")]
 pub(super) struct Script {
-    /// The scripts. The output of NAME.input is compared with NAME.output beside it.
+    /// The scripts. The output of NAME.input is compared with NAME.output in the same directory.
     #[arg(required = true)]
     files: Vec<PathBuf>,
-    /// The seeds of the network: the first N, or from A up to but not including B.
+    /// The seeds for the simulated network: the first N, or from A up to but not including B.
     #[arg(long, value_parser = range, value_name = "N|A..B", default_value = "0..1")]
     seeds: Range<u64>,
-    /// Print the output of the scripts, and compare nothing.
+    /// Print the scripts' output instead of comparing it.
     #[arg(long)]
     print: bool,
-    /// Save the run of one script under one seed as a plan, and compare nothing.
+    /// Save the run of one script with one seed as a plan, instead of comparing its output.
     #[arg(long = "save", visible_alias = "output", value_name = "FILE")]
     output: Option<PathBuf>,
-    /// Write what happens in one script under one seed, and compare nothing.
+    /// Print the events of one script with one seed in this format, instead of comparing its
+    /// output.
     #[arg(long, value_enum, conflicts_with = "print")]
     format: Option<OutputFormat>,
 }

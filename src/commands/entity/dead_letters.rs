@@ -12,10 +12,10 @@ use std::thread;
 /// The dead letters to list.
 #[derive(Debug, Args)]
 pub(super) struct Listing {
-    /// The type to list. Without one, all are listed.
+    /// The type to list. If omitted, all types are listed.
     #[arg(value_name = "TYPE")]
     entity_type: Option<String>,
-    /// The key to list. Without one, all are listed.
+    /// The key to list. If omitted, all keys are listed.
     #[arg(allow_negative_numbers = true)]
     key: Option<String>,
     #[command(flatten)]
@@ -31,9 +31,10 @@ pub(super) struct Selection {
     /// The entity's key.
     #[arg(allow_negative_numbers = true, required_unless_present = "all")]
     key: Option<String>,
-    /// The number of one dead letter. Without it, all of the key's are taken.
+    /// The number that identifies one dead letter. If omitted, all of the key's dead letters are
+    /// selected.
     number: Option<u64>,
-    /// Take the dead letters of all keys of the type.
+    /// Select the dead letters of all keys of the type.
     #[arg(long, conflicts_with = "key")]
     all: bool,
     #[command(flatten)]

@@ -9,14 +9,16 @@ use clap::Args;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Remove all of some keys, also from the servers' files. With TLS, this needs the role `admin`.
+/// Erase all data of the given keys, including from the servers' files. With TLS, this needs the
+/// role `admin`.
 ///
 /// This removes a key's state, items, index entries, events, pending work, dead letters and the
 /// results kept for retries. No handler runs, and waiting callers get an error. It can't be undone.
 ///
-/// The command says which keys it did not find. That is no error, so an erasure can be repeated. It
-/// returns once no running server's files hold the data, and names the servers that are down. Each
-/// server rewrites all its files for that, so pass many keys to one command.
+/// Keys that are not found are reported, but are not an error, so the command is safe to repeat. It
+/// returns once the data is gone from the files of every running server, and lists the servers that
+/// are down. Erasing makes each server rewrite all its files, so pass many keys to a single
+/// command.
 #[derive(Debug, Args)]
 pub(super) struct Erase {
     /// How long to wait for the entities' running tasks to end, and for the files to be rewritten.

@@ -31,8 +31,9 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Print states, items, events, pending work and dead letters as JSON Lines.
 ///
-/// All lines show the same instant. Without --from, the command first takes a backup of the whole
-/// grid into a temporary file in $TMPDIR. With TLS, that needs the role `admin`.
+/// The export is a consistent point-in-time snapshot. Without --from, the command first takes a
+/// backup of the whole grid into a temporary file in $TMPDIR. With TLS, the backup needs the role
+/// `admin`.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 EXAMPLE
@@ -55,23 +56,23 @@ OUTPUT
     dead_letter  number, age_ms, origin, handler and arguments or route and message, error
     end          complete, lines (not counting this one), date
 
-    A field that does not apply is left out. Values and arguments are the stored JSON. If a client
-    has stored something else, it is a string in a field such as `arguments_text`. A send that has
-    left is a call of its receiver, whose `reply_to` has the sender and its callback, `then`.
-    A `schedule` is a cron expression, or an interval in milliseconds.
+    Fields that do not apply are omitted. Values and arguments are the stored JSON. Data that is not
+    JSON appears as a string in a field such as `arguments_text`. Once a send has left the sender,
+    it appears as a call of the receiver, with the sender and its callback (`then`) in `reply_to`. A
+    `schedule` is a cron expression, or an interval in milliseconds.
 
 EXIT STATUS
     0  the export is complete, even if it has found nothing
     1  it is incomplete, or nothing was printed
     2  the command line or the grid's file is wrong")]
 pub(super) struct Export {
-    /// The type to print. Without one, all are printed.
+    /// The type to export. If omitted, all types are exported.
     #[arg(value_name = "TYPE")]
     entity_type: Option<String>,
-    /// The key to print. Without one, all are printed.
+    /// The key to export. If omitted, all keys are exported.
     #[arg(allow_negative_numbers = true)]
     key: Option<String>,
-    /// Read this file of `chatroom backup`, and ask no server.
+    /// Read from a file written by `chatroom backup`, without contacting any server.
     #[arg(long, value_name = "BACKUP")]
     from: Option<PathBuf>,
     #[command(flatten)]

@@ -24,14 +24,15 @@ pub(super) struct Search {
     /// The entities' type.
     #[arg(value_name = "TYPE")]
     entity_type: String,
-    /// A condition on an indexed field, such as owner=ann or 'total>=5'. A value is null, or
-    /// has the field's type. Of several values after `=` for one field, any may match.
+    /// A condition on an indexed field, such as owner=ann or 'total>=5'. The value must be null or
+    /// have the field's type. If you give several `=` conditions for the same field, a key has to
+    /// match only one of them.
     #[arg(value_name = "CONDITION", value_parser = condition)]
     conditions: Vec<Condition>,
     /// Order the keys by this indexed field.
     #[arg(long, value_name = "FIELD")]
     sort: Option<String>,
-    /// Begin with the highest.
+    /// Sort in descending order.
     #[arg(long)]
     reverse: bool,
     /// Print at most this many keys.

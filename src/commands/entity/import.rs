@@ -30,11 +30,12 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 /// How many bad lines are described. Further ones are only counted.
 const MAX_DESCRIBED: u64 = 20;
 
-/// Load states and the items of maps from JSON Lines. With TLS, this needs the role `admin`.
+/// Load states and map items from JSON Lines. With TLS, this needs the role `admin`.
 ///
-/// The whole input is checked first, and sorted in temporary files in $TMPDIR. Each entity then gets
-/// its state and all its items in one step, and no handler runs. A key that has other data is left as
-/// it is, unless you pass --overwrite. After an interruption, repeat the command.
+/// The whole input is first validated, and sorted using temporary files in $TMPDIR. Each entity's
+/// state and items are then written atomically, without running a handler. A key that already holds
+/// different data is skipped, unless you pass --overwrite. If the import is interrupted, run it
+/// again.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 EXAMPLE
@@ -42,14 +43,14 @@ EXAMPLE
     chatroom entity export --from monday.backup Customer ann | chatroom entity import --overwrite
 
 INPUT
-    The lines are those of `chatroom entity export`, in any order:
+    The input has the format of `chatroom entity export`. Lines may be in any order:
 
     {\"kind\":\"state\",\"type\":\"Customer\",\"key\":\"ann\",\"value\":{\"owed\":5}}
     {\"kind\":\"item\",\"type\":\"Customer\",\"key\":\"ann\",\"map\":\"invoices\",\"item\":\"march\",\"value\":5}
 
-    An item may have a `version`, which is 1 by default. Values are stored as they are written. The
-    input must have all lines of each of its entities. Events, timers, dead letters and pending work
-    are not imported.
+    An item may have a `version`, which is 1 by default. Values are stored exactly as written. For
+    each entity that it mentions, the input must contain all of that entity's lines. Events, timers,
+    dead letters and pending work are not imported.
 
 EXIT STATUS
     0  each entity of the input now has its state and items
@@ -58,10 +59,10 @@ EXIT STATUS
     3  some keys have other data and were skipped; the rest are imported
     4  the import is incomplete: repeat it")]
 pub(super) struct Import {
-    /// The file to read. Without one, or with `-`, standard input is read.
+    /// The file to read. If omitted or `-`, standard input is read.
     file: Option<PathBuf>,
-    /// Replace the state and all maps of a key that has other data. Its timers, events and pending
-    /// work stay.
+    /// Replace the state and all maps of a key that already holds different data. The key's timers,
+    /// events and pending work are kept.
     #[arg(long)]
     overwrite: bool,
     #[command(flatten)]

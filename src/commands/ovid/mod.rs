@@ -32,14 +32,15 @@ const AGENTS: &str = "agents";
 
 /// Run one box (a server process) of a GoOvid configuration, with its agents.
 ///
-/// CONFIG is a configuration of GoOvid. Lines from standard input go to the box's first agent that
-/// has a terminal, and what its agents show is printed. If several have one, a line `agent ID`
-/// chooses another, and each printed line begins with the agent's id.
+/// CONFIG is a GoOvid configuration file. Lines from standard input go to the first agent in the
+/// box that has a terminal, and the agents' terminal output is printed. If several agents have a
+/// terminal, enter `agent ID` to switch between them. Each printed line then begins with the
+/// agent's id.
 ///
-/// With PORT there is no terminal. Clients connect to that port instead, and chat as with
-/// `chatroom serve`: `get`, `alive`, `broadcast TEXT`. After a first line `service agents`, a line
-/// `agent ID` chooses an agent; `type LINE` types at its terminal, and `show` waits for a line that
-/// it shows.
+/// If PORT is given, clients connect to that port instead of using the terminal. They chat as with
+/// `chatroom serve`: `get`, `alive`, `broadcast TEXT`. A client that sends `service agents` as its
+/// first line can talk to agents: `agent ID` selects an agent, `type LINE` sends a line to that
+/// agent's terminal, and `show` waits for a line of its output.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 EXAMPLE
@@ -61,7 +62,7 @@ pub(crate) struct Ovid {
     /// The port for clients.
     #[arg(value_name = "PORT")]
     port: Option<u16>,
-    /// Use this address instead of those of all boxes, which keep their names and ports.
+    /// Override the address of every box. The boxes keep their names and ports.
     #[arg(long, env = "CHATROOM_HOST", value_name = "ADDRESS")]
     host: Option<IpAddr>,
     /// Allow addresses that other machines can reach, without TLS.
@@ -79,10 +80,10 @@ pub(crate) struct Ovid {
         default_value = "warn"
     )]
     log: Verbosity,
-    /// The directory for the state of replicas with the attribute `log`, which survives a restart.
+    /// The directory in which replicas with the `log` attribute keep their state across restarts.
     ///
-    /// An installed program has no default; one that runs from cargo's folder `target` uses `state`
-    /// there.
+    /// There is no default, unless the program runs from cargo's `target` directory, in which case
+    /// it uses the subdirectory `state`.
     #[arg(long, env = "CHATROOM_STATE", value_name = "DIR")]
     state: Option<PathBuf>,
 }

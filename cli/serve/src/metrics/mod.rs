@@ -121,7 +121,8 @@ impl Numbers {
 /// The servers that must be up for a server to be ready.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Ready {
-    /// As many as the protocol needs: for a chat more than half of the grid, including this server.
+    /// As many servers as the protocol needs. For the chat, that is a majority of the grid,
+    /// including this server.
     Majority,
     /// Every server of the grid.
     All,
