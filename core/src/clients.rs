@@ -1,10 +1,5 @@
 //! Client connections and their reply queues. This module does not interpret commands, which is the
 //! protocol's job, and knows nothing about peers.
-//!
-//! The *node* is this server's logic without I/O, and the *driver* owns its sockets. A *connection
-//! slot* is one of a limited number of permits to be served. A *frame* is a request or reply that
-//! is prefixed with its length instead of ending in a newline. Memory is *short* while the buffers
-//! of all clients take more than a quarter of their common budget.
 
 mod budget;
 mod connection_slots;

@@ -1,8 +1,5 @@
 //! A server's configuration: its identity, timeouts and limits, with their defaults and valid
 //! ranges.
-//!
-//! A *link* is the connection between two servers, and a *session* lasts from the moment a link
-//! identifies its peer until the link closes.
 
 use alloc::boxed::Box;
 use chatroom_machine::Duration;
@@ -41,8 +38,8 @@ pub const BACKOFF_MANY_MISSING: Duration = Duration::from_millis(2500);
 /// The reconnect delay at which doubling stops for a peer that has been up before, so that a
 /// restarted peer is reconnected within a second.
 ///
-/// Each further failure adds only a sixteenth. After about 30 s, the peer is dialled as rarely as
-/// one that was never up.
+/// Each further failure increases the delay by only a sixteenth. After about 30 s, the peer is
+/// dialled as rarely as one that was never up.
 pub const BACKOFF_RETURNING_PEER: Duration = Duration::from_millis(900);
 /// Tolerance for late wake-ups. If the driver does not call the server for a heartbeat interval
 /// plus this time, the server concludes that its process was suspended (stopped, or not scheduled).
@@ -69,15 +66,17 @@ pub const OVERDUE: Duration = Duration::from_millis(600);
 /// How late a heartbeat may be before it is overdue.
 pub const HEARTBEAT_SLACK: Duration = Duration::from_millis(150);
 /// How long an unidentified connection must have been silent before it may be closed to make room
-/// for new ones: its first bytes arrive in a later packet than the connection itself. After the
-/// handshake timeout it may be closed even if it is not silent.
+/// for new ones. The grace period is needed because the first bytes arrive in a later packet than
+/// the one that opens the connection. After the handshake timeout, the connection may be closed
+/// even if it is not silent.
 pub const GRACE: Duration = Duration::from_millis(10);
 /// How long a client must be inactive before it can be evicted to free its connection slot for a
 /// new client.
 pub const IDLE: Duration = Duration::from_millis(10_000);
-/// How long a new client waits for a free connection slot before it is rejected. Also how long a
-/// rejected or evicted client has to read its error before it is closed, and how long the holder of
-/// a reserved slot must be inactive before it can be evicted.
+/// How long a new client waits for a free connection slot before it is rejected.
+///
+/// The same value sets how long a rejected or evicted client has to read its error before it is
+/// closed, and how long the holder of a reserved slot must be inactive before it can be evicted.
 pub const PLACE_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a new link holds back broadcasts after the peer's first `ping`, waiting for the `hello`
 /// line that says where to resume.
@@ -105,8 +104,8 @@ pub const SHUTDOWN: Duration = Duration::from_millis(1000);
 /// How long a protocol may [hand over](crate::Protocol::hand_over) its work to its peers before a
 /// graceful shutdown begins.
 pub const HAND_OVER: Duration = Duration::from_millis(400);
-/// How long a listener stays paused after a connection could not be accepted for lack of a
-/// resource.
+/// How long a listener stays paused after a connection could not be accepted because a resource was
+/// exhausted.
 pub const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 /// Failures to accept a connection that are less than this far apart are reported only once.
 pub const EPISODE: Duration = Duration::from_millis(10_000);
@@ -115,7 +114,7 @@ pub const EPISODE: Duration = Duration::from_millis(10_000);
 /// [`Node::with_client_memory`](crate::Node::with_client_memory).
 pub(crate) const CLIENT_MEMORY: usize = 256 << 20;
 /// The number of connection slots beyond [`Limits::masters`] that serve only `status` and the
-/// [commands of operators](crate::Protocol::is_for_operators).
+/// [operator commands](crate::Protocol::is_for_operators).
 pub const RESERVED_SLOTS: usize = 64;
 
 /// The maximum number of servers in a grid.
@@ -216,8 +215,8 @@ pub struct Times {
 }
 
 impl Times {
-    /// Returns after how much silence a peer's heartbeat is overdue: [`OVERDUE`], or
-    /// [`HEARTBEAT_SLACK`] more than a heartbeat if that is longer.
+    /// Returns how long a peer must be silent for its heartbeat to be overdue: [`OVERDUE`], or the
+    /// heartbeat interval plus [`HEARTBEAT_SLACK`] if that is longer.
     #[must_use]
     pub fn overdue(&self) -> Duration {
         OVERDUE.max(self.heartbeat + HEARTBEAT_SLACK)
@@ -231,10 +230,12 @@ impl Times {
         limit.max(Duration::from_micros(stretched / SUSPICION.as_micros()))
     }
 
-    /// Returns settings for wide-area links with a latency of up to 300 ms one way. The suspicion
-    /// timeout is long enough for TCP to retransmit a segment that is lost up to three times in a
-    /// row. A dial times out before TCP's first retry, because the pauses between retries double: a
-    /// peer that becomes reachable is dialled within a second.
+    /// Returns settings for wide-area links with a latency of up to 300 ms one way.
+    ///
+    /// The suspicion timeout is long enough for TCP to retransmit a segment that is lost up to
+    /// three times in a row. A connection attempt times out before TCP's first retry, to avoid
+    /// TCP's exponential backoff. As a result, a peer that becomes reachable is dialled within a
+    /// second.
     #[must_use]
     pub const fn wan() -> Self {
         Self {
@@ -280,14 +281,15 @@ pub struct Limits {
     /// flood hold more descriptors and memory. Unless the limit is below its default, the listener
     /// for clients admits one more such connection for each free connection slot.
     pub unidentified: usize,
-    /// The maximum number of clients served at once, that is, the number of connection slots. (The
-    /// labs call a client a *master*.) Defaults to 16,384, and can be up to 65,536.
+    /// The maximum number of clients served concurrently, that is, the number of connection slots.
+    /// (The labs call a client a *master*.) Defaults to 16,384, and can be up to 65,536.
     ///
     /// A client takes a slot with its first valid command. If none is free, a client that has been
-    /// idle for [`IDLE`] is evicted (a subscriber, or a client that waits for a reply, only if it
-    /// leaves its output unread). Failing that, the new client waits for up to [`PLACE_TIMEOUT`]
-    /// and is then rejected with an `error` line. Each client costs a descriptor, and its buffers
-    /// count towards one [memory budget](crate::Node::with_client_memory).
+    /// idle for [`IDLE`] is evicted. Subscribers and clients that are waiting for a reply are
+    /// evicted only if they leave their output unread. If no client can be evicted, the new client
+    /// waits for up to [`PLACE_TIMEOUT`] and is then rejected with an `error` line. Each client
+    /// costs a descriptor, and its buffers count towards one [memory
+    /// budget](crate::Node::with_client_memory).
     pub masters: usize,
     /// The maximum number of connections that each listener accepts per second, not counting those
     /// that identify themselves or that the other side closes. Defaults to 50,000, and can be up to
@@ -299,9 +301,9 @@ pub struct Limits {
     pub accepts: u32,
     /// The backpressure threshold in bytes. Defaults to 1 MiB.
     ///
-    /// The server stops reading from clients that cause broadcasts or disk writes while more than
-    /// this is queued for a peer that is still reading, or is waiting for the disk. A higher value
-    /// absorbs larger bursts, but adds memory use and queueing delay.
+    /// The server stops reading from clients that cause broadcasts or disk writes while a queue
+    /// exceeds this size. That applies to the disk's queue, and to the queue of any peer that is
+    /// still reading. A higher value absorbs larger bursts, but adds memory use and queueing delay.
     pub high_water: usize,
     /// The maximum number of bytes queued for one peer, not counting a single message that alone
     /// exceeds the limit. Defaults to 32 MiB, and must be at least `high_water`.
@@ -329,7 +331,7 @@ pub struct Limits {
 
 impl Limits {
     /// Returns the maximum length of a message's body in bytes: [`PEER_TEXT`], or
-    /// [`text`](Self::text) if that is more. A longer one from a peer closes the link.
+    /// [`text`](Self::text) if that is more. If a peer sends a longer message, its link is closed.
     #[must_use]
     pub fn message(&self) -> usize {
         self.text.max(PEER_TEXT)
@@ -474,7 +476,7 @@ pub enum ConfigError {
         /// The maximum.
         max: u64,
     },
-    /// A limit that is too small for the value of another.
+    /// A limit is too small, given the value of another limit.
     Conflict {
         /// The name of the limit.
         name: &'static str,

@@ -5,8 +5,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_machine::{Duration, Instant};
 
-/// Totals since the server started, which only grow. [`CloseReason::label`] names the entries of
-/// `closes`.
+/// Monotonic totals since the server started. [`CloseReason::label`] names the entries of `closes`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct Counters {
@@ -22,17 +21,17 @@ pub struct Counters {
     pub bytes_out: u64,
     /// Lines of unknown kinds from known peers.
     pub skipped: u64,
-    /// Requests of clients that were answered with an error.
+    /// Client requests that were answered with an error.
     pub errors: u64,
     /// Connections accepted, at both listeners.
     pub accepted: u64,
     /// Connections that the server refused after they were accepted.
     pub refused: u64,
-    /// Accepts that failed for lack of a resource.
+    /// Accepts that failed because a resource was exhausted.
     pub accept_failed: u64,
     /// Clients that were closed to keep within the memory budget.
     pub shed: u64,
-    /// Dials started.
+    /// Outgoing connection attempts.
     pub dials: u64,
     /// How often a peer came up.
     pub ups: u64,
@@ -40,8 +39,7 @@ pub struct Counters {
     pub closes: [u64; CloseReason::ALL.len()],
 }
 
-/// The session with a peer that is up. It lasts from the moment a connection identifies the peer
-/// until that connection closes.
+/// The current session with a peer that is up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Session {
@@ -49,8 +47,8 @@ pub struct Session {
     pub peer: u32,
     /// When the session began.
     pub since: Instant,
-    /// How long the peer took to answer this server's first line. `None` if it has not: a peer that
-    /// dialled this server answers only if sessions resume.
+    /// How long the peer took to answer this server's first line. `None` if the peer has not
+    /// answered. A peer that dialled this server answers only if the protocol resumes sessions.
     pub round_trip: Option<Duration>,
     /// Bytes for the peer that are still unsent or, if sessions resume, unacknowledged.
     pub lag: u64,
@@ -59,9 +57,9 @@ pub struct Session {
 /// A protocol-specific gauge, exported with the server's metrics.
 #[derive(Clone, Debug)]
 pub struct ProtocolGauge {
-    /// Its name, without the prefix `chatroom_`.
+    /// The gauge's name, without the prefix `chatroom_`.
     pub name: &'static str,
-    /// Its description.
+    /// The gauge's description.
     pub help: &'static str,
     /// The samples as `(peer id, value)`. A gauge that is not per peer has a single sample without
     /// an id.
@@ -69,7 +67,7 @@ pub struct ProtocolGauge {
 }
 
 impl ProtocolGauge {
-    /// Returns a gauge with one value, or none as long as that is unknown.
+    /// Returns a gauge with a single sample, or with no sample if the value is unknown.
     pub fn new(name: &'static str, help: &'static str, value: impl Into<Option<u64>>) -> Self {
         Self {
             name,
@@ -86,9 +84,9 @@ impl ProtocolGauge {
 /// A protocol-specific gauge with one label, for example with one sample per agent.
 #[derive(Clone, Debug)]
 pub struct NamedGauge {
-    /// Its name, without the prefix `chatroom_`.
+    /// The gauge's name, without the prefix `chatroom_`.
     pub name: &'static str,
-    /// Its description.
+    /// The gauge's description.
     pub help: &'static str,
     /// The label's name, such as `agent`.
     pub label: &'static str,
@@ -96,11 +94,11 @@ pub struct NamedGauge {
     pub values: Vec<(String, u64)>,
 }
 
-/// How much of its capacity for clients a server uses.
+/// A server's usage of connection slots and client memory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ClientUsage {
-    /// Connection slots in use, without those reserved for operators.
+    /// Connection slots in use, excluding those reserved for operators.
     pub slots: usize,
     /// The limit for `slots`.
     pub max_slots: usize,
@@ -110,7 +108,7 @@ pub struct ClientUsage {
     pub max_memory: usize,
 }
 
-/// The current state of a server in numbers.
+/// The current values of a server's gauges.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Gauges {
     /// Peers that are up.

@@ -5,7 +5,7 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum ErrorCode {
-    /// No such command, or its arguments are wrong. It would be refused again.
+    /// The command is unknown, or its arguments are invalid. Retrying will not help.
     Invalid,
     /// The command or its payload is longer than this server, or one of its peers, accepts.
     TooLong,

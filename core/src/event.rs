@@ -1,7 +1,4 @@
 //! The events of a server, for logs, metrics and checkers, and the reasons why connections end.
-//!
-//! A *link* is a connection between two servers. Its *session* lasts from the moment it identifies
-//! its peer until it closes.
 
 use alloc::boxed::Box;
 use chatroom_machine::Duration;
@@ -40,15 +37,16 @@ pub enum NodeEvent<E> {
         reason: CloseReason,
     },
     /// A line of an unknown kind from a known peer was skipped. Emitted for the first, second,
-    /// fourth, eighth… of a session.
+    /// fourth and eighth such line in a session, and so on.
     Skipped {
         /// The peer's id.
         peer: u32,
         /// The number of such lines in this session.
         count: u64,
     },
-    /// A peer runs another protocol, or belongs to a grid of another name or size. Not emitted
-    /// again until the peer has been compatible, a dial to it has failed, or the grid was resized.
+    /// A peer runs a different protocol, or belongs to a grid with a different name or size. Not
+    /// emitted again until the peer has been compatible, a dial to it has failed, or the grid was
+    /// resized.
     Incompatible {
         /// The peer's id.
         peer: u32,
@@ -65,7 +63,7 @@ pub enum NodeEvent<E> {
         peer: u32,
         /// The link of the session.
         conn: Conn,
-        /// How many broadcasts the peer had made since its start, before that position.
+        /// How many broadcasts the peer made between its start and that position.
         count: u64,
         /// Whether the session resumes an earlier one, with neither server having restarted.
         resumed: bool,
@@ -80,8 +78,8 @@ pub enum NodeEvent<E> {
         /// The new number of servers.
         servers: u32,
     },
-    /// A connection could not be accepted for lack of a resource. Failures less than 10 s apart are
-    /// reported once.
+    /// A connection could not be accepted because a resource was exhausted. Failures less than 10 s
+    /// apart are reported once.
     AcceptFailed {
         /// The listener.
         listener: ListenerId,
@@ -196,15 +194,16 @@ pub enum CloseReason {
     OtherId,
     /// A server with a lower id dialled this one, but only servers with higher ids may.
     ShouldNotDial,
-    /// A line that does not identify its sender came before one that does.
+    /// The other side sent a line that does not identify its sender before it had identified
+    /// itself.
     NoIdentity,
-    /// The peer is up on another link, and was heard there recently.
+    /// The peer is already up on another link, which has recently received data.
     Contested,
-    /// The peer runs another protocol.
+    /// The peer runs a different protocol.
     OtherProtocol,
-    /// The peer's grid has another name.
+    /// The peer's grid has a different name.
     OtherGrid,
-    /// The peer's grid has another number of servers.
+    /// The peer's grid has a different number of servers.
     OtherSize,
     /// An HTTP client, such as a web browser, connected to the clients' listener.
     Http,

@@ -1,5 +1,6 @@
-//! Detects clients of other protocols at a listener that expects lines: a web page must not command
-//! a server, and a closed connection is the quickest sign of a wrong port.
+//! Detects clients that speak a different protocol to a line-based listener. A web page must not be
+//! able to send commands to a server, and closing the connection is the quickest way to tell a user
+//! that the port is wrong.
 
 /// The methods of HTTP/1.1 (RFC 9110, RFC 5789), and the first word that an HTTP/2 client sends.
 const METHODS: [&str; 10] = [

@@ -1,6 +1,6 @@
-//! Splits a byte stream into lines, without their newlines, or into the payloads of frames, which
-//! are `LENGTH-BYTES` with the length in decimal. Does not interpret them, and buffers at most one
-//! unfinished line or frame of bounded length.
+//! Splits a byte stream into lines (without their newlines) or frame payloads. A frame has the form
+//! `LENGTH-BYTES`, with the length in decimal. This module does not interpret the contents, and
+//! buffers at most one unfinished line or frame of bounded length.
 
 use alloc::vec::Vec;
 use memchr::memchr;

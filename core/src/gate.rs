@@ -1,12 +1,13 @@
-//! Admission control of one listener: limits the unidentified connections, and the number accepted
+//! Admission control for one listener: limits the unidentified connections, and the number accepted
 //! per second. While accepting is paused, new connections wait in the operating system's backlog.
 //!
-//! A connection is *unidentified* until it is admitted as a peer or as a client, and the *table*
-//! holds these connections. This module evicts an unidentified connection only to make room in a
-//! full table, and only if the driver (the I/O layer) has just delivered everything that had
-//! arrived and the connection has sent nothing for [`GRACE`], or nothing valid for the handshake
-//! timeout. Connections of the source address with the most of them are closed first, beginning
-//! with the oldest.
+//! A connection is *unidentified* until it is admitted as a peer or a client. These connections are
+//! kept in a table, and are evicted only to make room when the table is full.
+//!
+//! A connection can be evicted if it has sent nothing for [`GRACE`], or nothing valid for the
+//! handshake timeout, and only right after the driver has delivered all input that had arrived.
+//! Eviction starts with the oldest connection from the source address that has the most
+//! unidentified connections.
 
 use crate::config::{ACCEPT_RETRY, EPISODE, GRACE, Limits, Times};
 use alloc::collections::{BTreeMap, BTreeSet};

@@ -1,16 +1,22 @@
-//! The core of every protocol: a [`Node`] provides the listeners, the links of a full mesh, failure
-//! detection, clients with their replies, limits and shutdown; a [`Protocol`] contains only its own
-//! rules. Bytes and timestamps go in, bytes and actions come out: no I/O, no clock, no threads, no
-//! entropy.
+//! The sans-I/O core on which every protocol runs.
+//!
+//! A [`Node`] manages listeners, a full mesh of links, failure detection, clients and their
+//! replies, limits and shutdown, so that a [`Protocol`] only has to implement its own rules. The
+//! node takes bytes and timestamps as input, and produces bytes and actions. It does no I/O, and
+//! uses no clock, threads or entropy.
 //!
 //! A *grid* is a cluster of servers. A *link* is the connection between two of them, and a
 //! *session* lasts from the moment a link identifies its peer until the link closes. An
 //! *incarnation* is one run of a server, from a start to its exit. The *driver* is the code that
-//! performs I/O for a node: a runtime or a simulator. In public names, *master* means client and
-//! *text* means message.
+//! performs I/O for a node: a runtime or a simulator.
 //!
-//! This example is a protocol that counts: `add` from a client adds one on every server that is up,
-//! and `get` returns the sum.
+//! A *volume* is a log or snapshot on disk, to which a protocol writes numbered records. A *frame*
+//! is a message that is prefixed with its length instead of ending in a newline. A client needs one
+//! of a limited number of *connection slots* to be served. In public names, *master* means client
+//! and *text* means message.
+//!
+//! This example implements a counter. A client's `add` increments it on every server that is up,
+//! and `get` returns the total.
 //!
 //! ```
 //! use chatroom_core::{Config, ConfigError, Context, Limits, MASTERS, NoEvent, Node, Protocol, Receipt, CloseReason};
@@ -82,9 +88,9 @@
 //!
 //! # Time
 //! An [`Instant`](chatroom_machine::Instant) is a number of microseconds since an origin that the
-//! driver chooses. The driver delivers what has arrived, reading its clock after each input, and
-//! only then calls [`handle_timeout`](chatroom_machine::Machine::handle_timeout), so that no peer
-//! is suspected while its bytes wait in a socket.
+//! driver chooses. The driver first delivers all available input, reading its clock after each
+//! input, and only then calls [`handle_timeout`](chatroom_machine::Machine::handle_timeout). This
+//! order ensures that no peer is suspected while its bytes are waiting in a socket.
 //! [`Timeout::suspects_at`](chatroom_machine::Timeout::suspects_at) is the moment from which that
 //! order matters.
 //!
@@ -92,27 +98,31 @@
 //! The server keeps the bytes queued for each connection. The driver writes chunks of
 //! [`pending`](chatroom_machine::Machine::pending), reports with
 //! [`handle_sent`](chatroom_machine::Machine::handle_sent) how much the transport accepted, and
-//! stops when the socket would block. The server can therefore detect slow readers, bound what it
-//! keeps for them, and prevent them from blocking others. A broadcast is encoded once, whatever the
-//! number of links. To slow down a client that sends faster than the grid, the server uses
-//! [`Action::Pause`](chatroom_machine::Action::Pause).
+//! stops when the socket would block. The server can therefore detect slow readers, limit what it
+//! buffers for them, and prevent them from blocking others. A broadcast is encoded once, whatever
+//! the number of links. To slow down a client that sends faster than the grid can handle, the
+//! server uses [`Action::Pause`](chatroom_machine::Action::Pause).
 //!
 //! # Connections
-//! A [`Conn`](chatroom_machine::Conn) names one connection while it is open and is never reused: a
-//! call with a dead one returns [`ApiMisuse::Stale`](chatroom_machine::ApiMisuse::Stale). There are
-//! three kinds of errors. A client's invalid command is only answered with an error, but any other
-//! fault of the other side closes its connection, with a [`CloseReason`] that is reported as a
-//! [`NodeEvent`]; a driver's mistake returns an [`ApiMisuse`](chatroom_machine::ApiMisuse) and
-//! changes nothing; a bug in the server panics, and any input that causes a panic is such a bug.
+//! A [`Conn`](chatroom_machine::Conn) identifies one connection while it is open and is never
+//! reused. A call with a dead handle returns
+//! [`ApiMisuse::Stale`](chatroom_machine::ApiMisuse::Stale).
+//!
+//! Errors are handled according to who caused them. An invalid client command just gets an error
+//! reply. Any other fault on the remote side closes the connection, with a [`CloseReason`] that is
+//! reported as a [`NodeEvent`]. An invalid call by the driver returns an
+//! [`ApiMisuse`](chatroom_machine::ApiMisuse) and changes nothing. A bug in the server causes a
+//! panic. No input should be able to cause one: if it does, that is a bug in the server.
 //!
 //! # Names, times, limits
 //! [`Config`] documents every setting, and what happens when a limit is reached. [`Node::counters`]
 //! and [`Node::gauges`] report what the server has done and its current state.
 //!
 //! # Layers
-//! From the bytes upward: frames (bytes to lines), wire (lines to messages), links (one connection
-//! each), the mesh (which peers are linked, dialled and suspected), and beside it the clients. On
-//! each link, broadcasts and messages to one peer keep their order.
+//! From the bottom up, the frame layer splits bytes into lines, the wire layer parses lines into
+//! messages, each link manages one connection, and the mesh tracks which peers are linked, being
+//! dialled or suspected. The client layer sits beside the mesh. On each link, broadcasts and direct
+//! messages are delivered in the order in which they were sent.
 #![no_std]
 #![deny(clippy::float_arithmetic)]
 

@@ -1,8 +1,5 @@
-//! One link: its peer, when the peer was last heard, and the bytes queued for it. The mesh handles
-//! everything that concerns more than one link.
-//!
-//! A *link* is a connection between two servers. Its *session* lasts from the moment it identifies
-//! its peer until it closes. An *incarnation* is one run of a server's process.
+//! One link: its peer, when the peer was last heard from, and the bytes queued for it. The mesh
+//! handles everything that concerns more than one link.
 
 use crate::config::{ACK_EVERY, PROGRESS_STEP, PROGRESS_TIMEOUT, STALL};
 use crate::event::CloseReason;

@@ -1,10 +1,9 @@
 //! The links of one server to all others: which peers are linked, suspected, or due to be dialled.
 //! Carries messages without interpreting them, and knows nothing about clients.
 //!
-//! A *link* is a connection between two servers. Its *session* lasts from the moment it identifies
-//! its peer until it closes. Each side begins with a `ping` line, which carries its id, and
-//! normally a `hello` line, which describes the server. If sessions resume after a broken link, a
-//! `from` line then says where the sender's broadcasts continue.
+//! Each side of a link begins with a `ping` line, which carries its id, and normally a `hello`
+//! line, which describes the server. If sessions resume after a broken link, a `from` line then
+//! says where the sender's broadcasts continue.
 //!
 //! Failure detection uses heartbeats and a fixed timeout. In the terms of Chandra and Toueg
 //! ("Unreliable failure detectors", 1996), the detector is complete because every silent link is

@@ -1,6 +1,6 @@
-//! A server of a grid, without I/O. It runs a protocol on top of the *mesh*, which is the server's
-//! links to all peers, and of its client connections. A *driver* owns the sockets, the clock and
-//! the files, and calls the node with their events.
+//! A sans-I/O server, which runs a protocol on top of the mesh of peer links and the client
+//! connections. The driver owns the sockets, the clock and the files, and reports their events to
+//! the node.
 
 mod advice;
 mod calls;
@@ -162,8 +162,8 @@ impl<P: Protocol> Node<P> {
         P::check(&config.protocol)
     }
 
-    /// Gives the protocol a source of memory for state that grows large, such as `huge_pages` of
-    /// `chatroom-driver`. This changes nothing but the speed.
+    /// Gives the protocol an allocator for state that grows large, such as `huge_pages` from
+    /// `chatroom-driver`. This affects only performance.
     #[must_use]
     pub fn with_memory(mut self, memory: Memory) -> Self {
         self.inner.protocol.state.use_memory(memory);
@@ -174,9 +174,9 @@ impl<P: Protocol> Node<P> {
     /// bytes. Must be called before the node starts. The default is 256 MiB, or four times the
     /// largest buffer that [`Limits`] allow one client, if that is more.
     ///
-    /// Above a quarter of the budget, clients with large requests or unread replies are paused.
-    /// Those that hold the most are closed if the budget is exceeded, or if unsent replies take
-    /// half of it for a second.
+    /// Above a quarter of the budget, clients with large requests or unread replies are paused. The
+    /// clients that use the most memory are closed if the budget is exceeded, or if unsent replies
+    /// take half of the budget for a second.
     ///
     /// # Errors
     /// [`ConfigError::Limit`] if the budget has no room for four requests of the maximum size.
@@ -194,8 +194,8 @@ impl<P: Protocol> Node<P> {
         ConfigError::limit("client-memory", bytes as u64, least, 1 << 42)
     }
 
-    /// Treats clients as the releases without a memory budget and reserved slots did, so that their
-    /// recordings can be replayed. Must be called before the node starts.
+    /// Disables the client memory budget and reserved slots, so that recordings from releases
+    /// without them can be replayed. Must be called before the node starts.
     #[doc(hidden)]
     #[must_use]
     pub fn without_client_budget(mut self) -> Self {
@@ -223,8 +223,8 @@ impl<P: Protocol> Node<P> {
         self
     }
 
-    /// Makes the server announce no limits in its `hello`, like release 01babe3, so that recordings
-    /// of that release can be replayed. Must be called before anything else.
+    /// Omits the limits from the server's `hello`, so that recordings from a release that announced
+    /// no limits can be replayed. Must be called before any other method.
     #[doc(hidden)]
     #[must_use]
     pub fn without_limits(mut self) -> Self {
@@ -232,9 +232,9 @@ impl<P: Protocol> Node<P> {
         self
     }
 
-    /// Makes the server name an earlier `release` in its status, and announce that release's
-    /// `version` of messages, so that its recordings can be replayed. Must be called before anything
-    /// else.
+    /// Makes the server report an earlier `release` in its status and announce that release's
+    /// message `version`, so that recordings from that release can be replayed. Must be called
+    /// before any other method.
     #[doc(hidden)]
     #[must_use]
     pub const fn with_release(mut self, release: &'static str, version: u32) -> Self {
@@ -340,8 +340,7 @@ impl<P: Protocol> Node<P> {
         own.chain(self.inner.protocol.state.warnings()).collect()
     }
 
-    /// Iterates over the sessions with the peers that are up, by ascending id. A session lasts as
-    /// long as one link to the peer.
+    /// Iterates over the sessions with the peers that are up, by ascending id.
     pub fn sessions(&self) -> impl Iterator<Item = Session> {
         self.inner.mesh.sessions()
     }

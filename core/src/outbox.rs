@@ -1,8 +1,9 @@
-//! Messages and replies that wait until the records stored before them are durable, in one queue.
+//! A single queue of the messages and replies that are waiting for earlier records to become
+//! durable.
 //!
-//! The layer that owns a connection bounds what is held for it, and this module bounds the messages
-//! of a server to itself. Output for closed connections is removed lazily, so the queue can grow to
-//! twice the sum of these bounds.
+//! The layer that owns a connection bounds the output held for that connection, and this module
+//! bounds the messages that a server sends to itself. Output for closed connections is removed
+//! lazily, so the queue can grow to twice the sum of these bounds.
 
 use crate::slots::Slots;
 use crate::volumes::Barrier;

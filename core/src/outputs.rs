@@ -1,6 +1,5 @@
-//! The state that every layer needs to handle a call: the current time and the queue of outputs.
-//!
-//! A *call* is one event that the *driver*, which does the server's I/O, reports to the server.
+//! The state that every layer needs to handle a call from the driver: the current time and the
+//! queue of outputs.
 
 use crate::config::Config;
 use crate::counters::Counters;

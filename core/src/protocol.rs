@@ -1,10 +1,5 @@
 //! The interface between a protocol and its [`Node`](crate::Node): the protocol contains the rules
 //! of one service, and the node does everything else.
-//!
-//! A *link* is the connection between two servers. A *session* with a peer lasts from the moment a
-//! link identifies that peer until the link closes. The *driver* does the node's I/O: it owns the
-//! sockets, the clock and the files. A *volume* is a log or a snapshot on disk, to which the
-//! protocol writes numbered records.
 
 use crate::clients::Clients;
 use crate::config::{Config, ConfigError, Limits};
@@ -30,7 +25,7 @@ use chatroom_machine::{
 use core::fmt;
 use core::hash::Hash;
 
-/// The rules of one service on a full mesh of servers.
+/// The logic of one service that runs on a full mesh of servers.
 ///
 /// The node reports events with these methods, and passes a [`Context`] for the protocol's output.
 /// On each link, messages arrive whole and in the order in which they were sent, and only between
@@ -85,17 +80,17 @@ use core::hash::Hash;
 /// Set [`BYTES`](Self::BYTES) if messages between servers are binary, and clear
 /// [`GROWS`](Self::GROWS) if quorums depend on the number of servers.
 pub trait Protocol: Sized {
-    /// The first word of every message between servers: `WORD SENDER BODY`. Not empty, without
-    /// white space, and not the word of another line (`ping`, `hello`, `from`, `ack`). The compiler
-    /// checks this.
+    /// The first word of every message between servers: `WORD SENDER BODY`. The word must not be
+    /// empty, contain white space, or be the keyword of a control line (`ping`, `hello`, `from`,
+    /// `ack`). The compiler checks this.
     const WORD: &'static str;
 
     /// The version of the protocol's messages, which the server announces in its `hello`. Increase
-    /// it when a server of the version before could not handle what this one sends. 0, the default,
-    /// is that of peers that announce none.
+    /// it when a server running the previous version could not handle the new messages. The default
+    /// is 0, which is also assumed for peers that announce no version.
     ///
     /// Peers may run older or newer versions. The protocol must send each peer only messages that
-    /// its version understands: see [`peer_version`](Self::peer_version).
+    /// the peer's version understands: see [`peer_version`](Self::peer_version).
     const VERSION: u32 = 0;
 
     /// Whether a session resumes after its link breaks, provided that neither server has restarted.
@@ -116,9 +111,9 @@ pub trait Protocol: Sized {
     /// servers is fixed at the start.
     const RESIZES: bool = false;
 
-    /// The [`VERSION`](Self::VERSION) from which two servers link even if they disagree on the
-    /// number of servers, as during a rolling restart that adds one. Set this only if no quorum
-    /// depends on that number.
+    /// The first [`VERSION`](Self::VERSION) in which two servers connect even if they disagree on
+    /// the number of servers, as during a rolling restart that adds a server. Set this only if no
+    /// quorum depends on that number.
     const MIXES_SIZES_SINCE: Option<u32> = None;
 
     /// Whether a server may start with files written in a grid of another size. If false, a server
@@ -129,18 +124,20 @@ pub trait Protocol: Sized {
     /// directory for them.
     const VOLUMES: &'static [Volume] = &[];
 
-    /// Whether a client may use frames instead of lines: `LENGTH-BYTES`, with the length in decimal
-    /// and at most [`longest_command`](Self::longest_command) or `longest_frame`, whichever is
-    /// more. A client uses frames if its first byte is a digit and `begins_frames` agrees; the node
+    /// Whether a client may use frames instead of lines.
+    ///
+    /// A frame has the form `LENGTH-BYTES`. The length is in decimal, and can be up to
+    /// [`longest_command`](Self::longest_command) or `longest_frame`, whichever is greater. A
+    /// client uses frames if its first byte is a digit and `begins_frames` returns true. The node
     /// then frames the lines that it sends to the client, too.
     const FRAMES: bool = false;
 
     /// Whether messages between servers may contain any bytes, instead of one line of UTF-8.
     ///
-    /// Peers whose protocol does not set this know only such lines, and close the link after
-    /// anything else. So a protocol that sets it in a later release increases its
-    /// [`VERSION`](Self::VERSION), and sends other bytes only if [`Context::version_of`] each
-    /// receiver is that version or later.
+    /// A peer whose protocol does not set this accepts only UTF-8 lines, and closes the link if it
+    /// receives anything else. If you enable this in a later release, increase
+    /// [`VERSION`](Self::VERSION), and send binary messages only when [`Context::version_of`]
+    /// reports at least that version for every receiver.
     const BYTES: bool = false;
 
     /// Whether the node calls [`flush`](Self::flush) after each batch of events.
@@ -150,9 +147,10 @@ pub trait Protocol: Sized {
     /// [`messages`](Self::messages).
     const TAKES_RUNS: bool = false;
 
-    /// The beginning, such as `"broadcast "`, of a command that [broadcasts](Context::broadcast)
-    /// the rest of its line and has no reply. If there is one, and it has at most 16 bytes, the
-    /// node passes such commands that arrive together to [`broadcasts`](Self::broadcasts).
+    /// The prefix, such as `"broadcast "`, of a command that [broadcasts](Context::broadcast) the
+    /// rest of its line and has no reply. If the prefix is set and is at most 16 bytes long, the
+    /// node batches matching commands that arrive together, and passes them to
+    /// [`broadcasts`](Self::broadcasts).
     const BROADCAST_COMMAND: Option<&'static str> = None;
 
     /// Whether the node calls [`connected`](Self::connected) for each new client.
@@ -168,13 +166,13 @@ pub trait Protocol: Sized {
     /// The protocol's options, in addition to the node's timeouts and limits.
     type Options: Clone + fmt::Debug + Default + Eq + Hash;
 
-    /// A parsed command of a client.
+    /// A parsed client command.
     type Command<'a>;
 
     /// Checks that `options` are within their bounds.
     ///
     /// # Errors
-    /// [`ConfigError`] names the first value that is not.
+    /// [`ConfigError`] names the first value that is out of bounds.
     fn check(options: &Self::Options) -> Result<(), ConfigError> {
         let _ = options;
         Ok(())
@@ -196,7 +194,7 @@ pub trait Protocol: Sized {
         1
     }
 
-    /// Returns whether every reply is a frame, `LENGTH-REPLY` without a newline, also to clients
+    /// Returns whether every reply is a frame, `LENGTH-REPLY` without a newline, even for clients
     /// that send lines. Errors are then framed too.
     #[must_use]
     fn frames_replies(options: &Self::Options) -> bool {
@@ -204,9 +202,10 @@ pub trait Protocol: Sized {
         false
     }
 
-    /// Returns the maximum length of a client's line in bytes, and of its frame unless
-    /// `longest_frame` is more. A longer one is answered with an error. If a command contains a
-    /// payload to [broadcast](Context::broadcast), that can have at most [`Limits::text`] bytes.
+    /// Returns the maximum length of a client's line in bytes. The limit also applies to frames,
+    /// unless `longest_frame` is greater. A longer request is answered with an error. If a command
+    /// contains a payload to [broadcast](Context::broadcast), the payload can have at most
+    /// [`Limits::text`] bytes.
     fn longest_command(limits: &Limits) -> usize;
 
     /// Returns the maximum length of a [published](Context::publish) line in bytes: at most
@@ -217,13 +216,13 @@ pub trait Protocol: Sized {
         0
     }
 
-    /// Parses one line of a client, without leading and trailing white space.
+    /// Parses one line from a client. Leading and trailing white space has already been removed.
     ///
     /// # Errors
     /// One line that says what is wrong and what was expected. The client is sent `error REASON`.
     fn parse<'a>(limits: &Limits, line: &'a str) -> Result<Self::Command<'a>, String>;
 
-    /// Parses one frame of a client, which may contain any bytes. Called only if
+    /// Parses one frame from a client, which may contain any bytes. Called only if
     /// [`FRAMES`](Self::FRAMES) is set.
     ///
     /// # Errors
@@ -295,8 +294,8 @@ pub trait Protocol: Sized {
         let _ = cx;
     }
 
-    /// Notifies the protocol that all records of `volume` with a number below `next` are durable:
-    /// what depends on them may be sent now.
+    /// Notifies the protocol that all records of `volume` with a number below `next` are durable.
+    /// Output that depends on those records may now be sent.
     fn stored(&mut self, cx: &mut Context<'_, Self::Event>, volume: VolumeId, next: u64) {
         let _ = (volume, next);
         cx.out.ran_default_method = true;
@@ -308,9 +307,11 @@ pub trait Protocol: Sized {
     }
 
     /// Handles the [version](Self::VERSION) of `peer`'s messages. Called once in each session,
-    /// after [`peer_up`](Self::peer_up) and before the peer's second message: when its `hello`
-    /// arrives, usually together with the line that began the session, or else with its next line,
-    /// which shows that there is no `hello`.
+    /// after [`peer_up`](Self::peer_up) and before the peer's second message.
+    ///
+    /// The call happens when the peer's `hello` arrives, which is usually together with the line
+    /// that began the session. If the peer sends no `hello`, the call happens when its next line
+    /// arrives.
     ///
     /// Until this call, the peer is treated as version 0, which is always safe. Send any initial
     /// messages that need a newer version from here.
@@ -340,16 +341,16 @@ pub trait Protocol: Sized {
         cx.out.ran_default_method = true;
     }
 
-    /// Handles the loss of `count` broadcasts of `peer`, which precede its next message: the link
-    /// broke, and the peer no longer retained them when it was linked again. Called only if
+    /// Reports that the `count` broadcasts before `peer`'s next message were lost. This happens
+    /// when the link breaks and the peer discards them before it reconnects. Called only if
     /// [`RESUMES`](Self::RESUMES) is set.
     fn lost(&mut self, cx: &mut Context<'_, Self::Event>, peer: u32, count: u64) {
         let _ = (peer, count);
         cx.out.ran_default_method = true;
     }
 
-    /// Handles a message from `peer` on its link `conn`: UTF-8 without a newline unless
-    /// [`BYTES`](Self::BYTES) is set, at least one byte and at most [`Limits::message`].
+    /// Handles a message from `peer` on its link `conn`. The body is UTF-8 without a newline unless
+    /// [`BYTES`](Self::BYTES) is set. Its length is between one byte and [`Limits::message`].
     ///
     /// # Errors
     /// The reason for closing the link, which must be [a fault](CloseReason::is_fault).
@@ -381,13 +382,13 @@ pub trait Protocol: Sized {
     }
 
     /// Handles a batch of a client's [`BROADCAST_COMMAND`](Self::BROADCAST_COMMAND)s, as a faster
-    /// alternative to [`command`](Self::command). `run` yields what follows that beginning in each
-    /// line: at most [`Limits::text`] bytes. A batch only follows such a command that was allowed
-    /// and did broadcast.
+    /// alternative to [`command`](Self::command). `run` yields the rest of each line after the
+    /// prefix, which is at most [`Limits::text`] bytes. The node starts a batch only after one such
+    /// command has been authorized and has resulted in a broadcast.
     ///
-    /// The node broadcasts each message consumed from `run`, which must otherwise have the same
-    /// effect as its command. It handles the lines left in `run` afterwards, so a command that
-    /// needs a reply must be left there.
+    /// The node broadcasts each message consumed from `run`. Apart from that broadcast, this method
+    /// must have the same effect as handling each command individually. The node handles the lines
+    /// left in `run` afterwards, so a command that needs a reply must be left there.
     ///
     /// The node panics if this method sends to a peer, because that would overtake the batch.
     fn broadcasts(&mut self, cx: &mut Context<'_, Self::Event>, client: Conn, run: &mut Run<'_>) {
@@ -402,30 +403,31 @@ pub trait Protocol: Sized {
         cx.out.ran_default_method = true;
     }
 
-    /// Reports that a client's connection is closed, so that the protocol can drop what it keeps
-    /// for that client. The call comes at the end of the event that closed the connection, after
-    /// any `flush`, and causes no further one.
+    /// Reports that a client's connection is closed, so that the protocol can drop its state for
+    /// that client. The call comes at the end of the event that closed the connection, after any
+    /// `flush`, and does not trigger another flush.
     fn client_closed(&mut self, client: Conn) {
         let _ = client;
     }
 
     /// Reports that a client has closed its sending side while the protocol [owes](Self::owes) it a
-    /// reply. Its process has usually exited, so a request that may wait for long should be
-    /// answered now. Returns whether the protocol needs a [`flush`](Self::flush) for that.
+    /// reply. The client's process has usually exited, so a request that may wait for a long time
+    /// should be answered now. Returns whether the protocol needs a [`flush`](Self::flush) for
+    /// that.
     fn client_finished(&mut self, client: Conn) -> bool {
         let _ = client;
         false
     }
 
-    /// Returns whether a command is one that operators need while the server is full of clients,
-    /// such as a backup. It may then run in a reserved connection slot, as `status` may. By default
-    /// these are the commands that need [`Role::Admin`].
+    /// Returns whether a command must remain available to operators when all connection slots are
+    /// in use, as a backup must. Like `status`, such a command may run in a reserved slot. By
+    /// default these are the commands that need [`Role::Admin`].
     #[must_use]
     fn is_for_operators(command: &Self::Command<'_>) -> bool {
         Self::needed_role(command) == Role::Admin
     }
 
-    /// Handles a command of a client.
+    /// Handles a client command.
     fn command(
         &mut self,
         cx: &mut Context<'_, Self::Event>,
@@ -434,15 +436,16 @@ pub trait Protocol: Sized {
     );
 
     /// Handles a request that the node rejected as invalid, too long or forbidden. The default
-    /// replies `error REASON` at once. A protocol that delays replies can override this to keep
+    /// replies `error REASON` immediately. A protocol that delays replies can override this to keep
     /// them in order, and must then save the [error code](Context::error_code) with the reason.
     fn refused(&mut self, cx: &mut Context<'_, Self::Event>, client: Conn, reason: &str) {
         cx.refuse(client, reason);
     }
 
-    /// Handles a client's `status` request, which every server answers with one reply: the word
-    /// `status` and fields `NAME=VALUE` without spaces, beginning with those of
-    /// [`Context::status`] and ending with that of [`Context::readiness`], if there is one.
+    /// Handles a client's `status` request. Every server answers with a single reply: the word
+    /// `status`, followed by `NAME=VALUE` fields that contain no spaces. The fields from
+    /// [`Context::status`] come first, and the field from [`Context::readiness`], if any, comes
+    /// last.
     fn status(&mut self, cx: &mut Context<'_, Self::Event>, client: Conn) {
         let line = format!("status {}{}\n", cx.status(), cx.readiness(self));
         cx.clients.queue_in_order(cx.out, client, line.as_bytes());
@@ -456,7 +459,7 @@ pub trait Protocol: Sized {
     /// become ready without intervention.
     ///
     /// `up` is the number of servers that are up, including this one, out of `servers`. By default
-    /// a server is ready while these are more than half. A server whose disk hangs is never ready.
+    /// a server is ready while a majority is up. A server whose disk hangs is never ready.
     fn unready(&self, up: u32, servers: u32) -> Option<String> {
         lacks_majority(up, servers)
     }
@@ -485,30 +488,32 @@ pub trait Protocol: Sized {
     /// If an invariant is violated. By default nothing is checked.
     fn check_invariants(&self) {}
 
-    /// Called after the protocol has handled all events of one driver call, if there were any: for
-    /// work that is cheaper to do once for many commands or messages. Called again if it causes
-    /// further events. Only if [`FLUSHES`](Self::FLUSHES) is set.
+    /// Called after the protocol has handled all events of one driver call, if there were any. Use
+    /// it to batch work across many commands or messages. If a flush causes further events, it is
+    /// called again. Requires [`FLUSHES`](Self::FLUSHES).
     fn flush(&mut self, cx: &mut Context<'_, Self::Event>) {
         cx.out.ran_default_method = true;
     }
 
-    /// Returns whether the protocol's queue is full. A client that sends something while it is full
-    /// is not read from until there is room again. This is checked only after all input from one
-    /// read is handled, unless such input has already added up to an eighth of the memory budget
-    /// for clients: input above 4 KiB then waits unhandled.
+    /// Returns whether the protocol's queue is full. If a client sends something while the queue is
+    /// full, the node stops reading from that client until there is room again.
+    ///
+    /// The node normally handles all input from one read before it checks this. However, once the
+    /// input handled that way adds up to an eighth of the client memory budget, input above 4 KiB
+    /// has to wait.
     fn is_full(&self) -> bool {
         false
     }
 
-    /// Returns whether the protocol will still reply to a client. If the client closes its sending
-    /// side, its connection stays open until then. A client that has not closed it, and has no
-    /// unread output, is not evicted as idle while it is owed a reply.
+    /// Returns whether the protocol still owes a client a reply. If the client closes its sending
+    /// side, the connection stays open until the reply is sent. A client that is owed a reply is
+    /// not evicted as idle, provided that its sending side is open and it has no unread output.
     fn owes(&self, client: Conn) -> bool {
         let _ = client;
         false
     }
 
-    /// Called when the moment of [`next_timeout`](Self::next_timeout) has come.
+    /// Called when the deadline from [`next_timeout`](Self::next_timeout) is reached.
     fn timeout(&mut self, cx: &mut Context<'_, Self::Event>) {
         let _ = cx;
     }
@@ -518,10 +523,12 @@ pub trait Protocol: Sized {
         None
     }
 
-    /// Called when the driver asks for a shutdown. Returns whether the protocol first hands work
-    /// over to its peers. It is then [flushed](Self::flush), and the node goes on as usual until
-    /// [`Context::shut_down`] is called, or for [`HAND_OVER`](crate::HAND_OVER) at most, unless the
-    /// protocol [prolongs](Self::prolongs_hand_over) that.
+    /// Called when the driver asks for a shutdown. Return true to hand work over to peers first.
+    ///
+    /// The protocol is then [flushed](Self::flush), and the node keeps running normally until
+    /// [`Context::shut_down`] is called. The hand-over is limited to
+    /// [`HAND_OVER`](crate::HAND_OVER), unless the protocol [prolongs](Self::prolongs_hand_over)
+    /// it.
     fn hand_over(&mut self) -> bool {
         false
     }
@@ -533,8 +540,8 @@ pub trait Protocol: Sized {
         false
     }
 
-    /// Called before the node halts, after a complete shutdown or because its time ran out, to
-    /// queue the last output for clients. May be called more than once.
+    /// Called before the node halts, whether the shutdown completed or timed out. Use it to queue
+    /// any final output for clients. May be called more than once.
     fn ending(&mut self, cx: &mut Context<'_, Self::Event>) {
         let _ = cx;
     }
@@ -627,7 +634,7 @@ pub(crate) fn unready<P: Protocol>(protocol: &P, mesh: &Mesh, volumes: &Volumes)
     }
 }
 
-/// The node's interface for a protocol while it handles one call.
+/// The interface through which a protocol uses its node while handling a call.
 #[derive(Debug)]
 pub struct Context<'a, E> {
     pub(crate) out: &'a mut Outputs,
@@ -692,8 +699,8 @@ impl<E> Context<'_, E> {
         self.mesh.version_of(peer)
     }
 
-    /// Returns the version of messages that this server announces: [`Protocol::VERSION`], unless it
-    /// replays the recording of an earlier release.
+    /// Returns the message version that this server announces: [`Protocol::VERSION`], unless the
+    /// server is replaying a recording from an earlier release.
     #[doc(hidden)]
     #[must_use]
     pub const fn own_version(&self) -> u32 {
@@ -717,12 +724,13 @@ impl<E> Context<'_, E> {
         self.mesh.safe_message_size()
     }
 
-    /// Returns the status fields that every server has:
-    /// `id=0 servers=3 version=0.1.1 up=[0,1,2] linked-s=[-,12,5] round-trip-us=[-,213,41007] lag-bytes=[-,0,96]`,
-    /// followed by [`clients=[…]`](crate::Config::clients) if that is known. The lists have a value
-    /// for each server: for how many seconds its session has lasted, how many microseconds it took
-    /// to answer at the start of its session, and its [lag](crate::Session::lag). A hyphen stands
-    /// for an unknown value.
+    /// Returns the status fields that every server has: `id=0 servers=3 version=0.1.1 up=[0,1,2]
+    /// linked-s=[-,12,5] round-trip-us=[-,213,41007]
+    /// lag-bytes=[-,0,96]`, followed by [`clients=[…]`](crate::Config::clients) if that is known.
+    ///
+    /// The lists give, for each server, the age of the session in seconds, the round-trip time at
+    /// the start of the session in microseconds, and the [lag](crate::Session::lag). A hyphen
+    /// stands for an unknown value.
     #[must_use]
     pub fn status(&self) -> String {
         status(self.mesh, self.now())
@@ -741,15 +749,16 @@ impl<E> Context<'_, E> {
         )
     }
 
-    /// Sends `body` to every peer that is up. It is encoded once. If the protocol resumes sessions,
-    /// a peer whose link broke gets it on reconnecting, as long as it is retained.
+    /// Sends `body` to every peer that is up. The message is encoded only once. If the protocol
+    /// resumes sessions, a peer whose link broke receives the message on reconnecting, provided
+    /// that this server still retains it.
     ///
-    /// A peer that then lags more than [`Limits::lag`] bytes is disconnected. A client that
-    /// broadcasts is not read from while peers lag too far.
+    /// A peer that then lags more than [`Limits::lag`] bytes is disconnected. While peers lag too
+    /// far, the node stops reading from clients that broadcast.
     ///
     /// # Panics
-    /// If `body` is empty, longer than [`Limits::message`], or contains a newline, after which the
-    /// rest would be another message. With debug assertions, also if it is not UTF-8: the receiver
+    /// If `body` is empty, longer than [`Limits::message`], or contains a newline, which would
+    /// split it into two messages. With debug assertions, also if it is not UTF-8: the receiver
     /// would close the link. Newlines and invalid UTF-8 are allowed if the protocol sends [any
     /// bytes](Protocol::BYTES).
     pub fn broadcast(&mut self, body: &[u8]) {
@@ -799,7 +808,7 @@ impl<E> Context<'_, E> {
     /// `peer` may be this server's own id, which is how a leader counts its own vote or copy only
     /// once it is durable. [`Protocol::message`] receives the message after the current method has
     /// returned, with a `conn` that belongs to no connection and must not be used as an index. If
-    /// it returns an error, the node panics.
+    /// that handler returns an error, the node panics.
     ///
     /// A flush follows the delivery, so `flush` must not send such a message unconditionally. The
     /// message is dropped if the server [fails](Protocol::failed) first. It is dropped and counted
@@ -832,13 +841,13 @@ impl<E> Context<'_, E> {
     }
 
     /// Requests one call of [`Protocol::flush`] the next time that [queued](Self::queued_for) bytes
-    /// are sent to any peer. Only if `FLUSHES` is set.
+    /// are sent to any peer. Requires `FLUSHES`.
     pub const fn flush_when_sent(&mut self) {
         self.out.flush_when_sent = true;
     }
 
-    /// Stops or resumes handling one client's input, from its next command on. Unlike
-    /// [`Protocol::is_full`] this delays no other client. Only if [`Protocol::FLUSHES`] is set.
+    /// Stops or resumes handling one client's input, starting with the client's next command.
+    /// Unlike [`Protocol::is_full`] this delays no other client. Requires [`Protocol::FLUSHES`].
     pub fn throttle(&mut self, client: Conn, is_throttled: bool) {
         self.clients.throttle(client, is_throttled);
     }
@@ -846,7 +855,8 @@ impl<E> Context<'_, E> {
     /// Sends `bytes` to a client; consecutive replies are sent together. Does nothing if the client
     /// is gone.
     ///
-    /// While more than [`Limits::replies`] bytes are queued for a client, it is not read from.
+    /// While more than [`Limits::replies`] bytes are queued for a client, the node stops reading
+    /// from that client.
     pub fn reply(&mut self, client: Conn, bytes: &[u8]) {
         self.clients.queue(self.out, client, bytes);
     }
@@ -878,9 +888,9 @@ impl<E> Context<'_, E> {
         self.out.send_to_peers_last();
     }
 
-    /// Returns whether a client is still connected. One that has only closed its sending side is,
-    /// as long as it has unhandled input or unsent replies, or the protocol [owes](Protocol::owes)
-    /// it a reply.
+    /// Returns whether a client is still connected. A client that has closed only its sending side
+    /// counts as connected as long as it has unhandled input or unsent replies, or the protocol
+    /// [owes](Protocol::owes) it a reply.
     #[must_use]
     pub fn is_open(&self, client: Conn) -> bool {
         self.clients.is_open(client)
@@ -893,14 +903,15 @@ impl<E> Context<'_, E> {
         self.clients.is_silent(client)
     }
 
-    /// Returns whether more than [`Limits::replies`] bytes are queued for a client. A protocol with
-    /// long answers holds them back meanwhile, because all input from one read is handled at once.
-    /// [`Protocol::flush`] is called when the queue has drained to half the limit, if `FLUSHES` is
-    /// set.
+    /// Returns whether more than [`Limits::replies`] bytes are queued for a client. While this is
+    /// true, a protocol should hold back large replies itself, because the node handles all input
+    /// from one read without pausing. [`Protocol::flush`] is called when the queue has drained to
+    /// half the limit, if `FLUSHES` is set.
     ///
     /// The limit drops to 4 KiB while clients use more than a quarter of their [memory
-    /// budget](crate::Node::with_client_memory). Once unsent replies take half of it, this returns
-    /// true for every client, for at most a second at a time. A flush follows that too.
+    /// budget](crate::Node::with_client_memory). Once unsent replies take half of the budget, this
+    /// returns true for every client, for at most a second at a time. The protocol is also flushed
+    /// when that condition ends.
     #[must_use]
     pub fn is_backpressured(&self, client: Conn) -> bool {
         self.clients.backpressured(client) || self.clients.budget.holds_replies()
@@ -950,7 +961,7 @@ impl<E> Context<'_, E> {
         self.refuse_with(client, self.error_code(), reason);
     }
 
-    /// Refuses like [`refuse`](Self::refuse), with another code.
+    /// Like [`refuse`](Self::refuse), but with an explicit error code.
     pub fn refuse_with(&mut self, client: Conn, code: ErrorCode, reason: &str) {
         self.clients.refuse(self.out, client, code, reason);
     }
@@ -973,12 +984,12 @@ impl<E> Context<'_, E> {
         self.clients.has_watchers()
     }
 
-    /// Sends a line, given in chunks and with its newline, to every client that has subscribed. A
+    /// Sends a line to every subscribed client. Pass the line in chunks, including its newline. A
     /// client for which more than [`Limits::watch`] bytes would be queued is closed.
     ///
     /// # Panics
-    /// If the chunks are not one line, unless [replies are framed](Protocol::frames_replies):
-    /// clients would take the rest for another line.
+    /// If the chunks do not form exactly one line, unless [replies are
+    /// framed](Protocol::frames_replies). Clients would misread the remainder as another line.
     pub fn publish(&mut self, line: &[&[u8]]) {
         self.clients.publish(self.out, line);
     }
@@ -1008,8 +1019,8 @@ impl<E> Context<'_, E> {
         self.volumes.store_aside(self.out, volume, record)
     }
 
-    /// Returns whether records are not stored anywhere ([`Config::ephemeral`]), so that their
-    /// contents do not matter.
+    /// Returns whether the server runs without persistent storage ([`Config::ephemeral`]), in which
+    /// case the contents of records do not matter.
     #[must_use]
     pub const fn is_ephemeral(&self) -> bool {
         self.volumes.is_ephemeral()
@@ -1022,8 +1033,8 @@ impl<E> Context<'_, E> {
         self.volumes.cost()
     }
 
-    /// Returns an estimate of the disk's write latency: that of recent writes, or the age of the
-    /// outstanding write if that is greater. Zero before the first write.
+    /// Returns an estimate of the disk's write latency: the latency of recent writes, or the age of
+    /// the outstanding write if that is greater. Zero before the first write.
     #[must_use]
     pub fn storing_time(&self) -> Duration {
         self.volumes.storing_time(self.out.now)
@@ -1072,15 +1083,15 @@ impl<E> Context<'_, E> {
         self.out.emit(NodeEvent::Protocol(()));
     }
 
-    /// Returns whether checkers need events for single messages: [`Config::observe`].
+    /// Returns whether checkers need an event for each message: [`Config::observe`].
     #[must_use]
     pub const fn observes(&self) -> bool {
         self.out.observe
     }
 
     /// Starts a graceful shutdown of the node after this call, like a driver's
-    /// [`handle_shutdown`](chatroom_machine::Machine::handle_shutdown) but without a hand-over:
-    /// what was queued so far is sent and stored, within [`SHUTDOWN`](crate::SHUTDOWN). Messages
+    /// [`handle_shutdown`](chatroom_machine::Machine::handle_shutdown) but without a hand-over.
+    /// Everything queued so far is sent and stored, within [`SHUTDOWN`](crate::SHUTDOWN). Messages
     /// still arrive until the node halts, and the protocol may ignore them.
     pub const fn shut_down(&mut self) {
         self.out.shutdown = true;

@@ -7,9 +7,9 @@ use alloc::string::String;
 /// Holds the reason, if any, why a protocol [refuses to start](crate::Protocol::refusal) with its
 /// recovered records. The reason never quotes stored data.
 ///
-/// A release may store records that earlier ones can't read and must not skip. They begin with `@`,
-/// the release and a space, as in `@0.3.0 …`, so that an earlier release can name the one that is
-/// needed.
+/// A release may store records that earlier releases can't read and must not skip. Such records
+/// begin with `@`, the release and a space, as in `@0.3.0 …`, so that an earlier release can tell
+/// the operator which release is required.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Refusal {
     reason: Option<String>,
@@ -29,8 +29,8 @@ impl Refusal {
         self.reason.get_or_insert_with(|| reason.into());
     }
 
-    /// Refuses because a record can't be read in a grid of `servers` servers. `reads` returns
-    /// whether it can be read in a grid of another size.
+    /// Refuses to start because a record can't be read in a grid of `servers` servers. `reads`
+    /// returns whether the record can be read in a grid of a given size.
     pub fn refuse_record(&mut self, record: &[u8], servers: u32, reads: impl Fn(u32) -> bool) {
         if let Some(release) = release_of(record) {
             let own = env!("CARGO_PKG_VERSION");

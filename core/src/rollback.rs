@@ -3,10 +3,13 @@
 //!
 //! Each server has a [`DiskVersion`], called `age` on the wire, which increases with every start
 //! and every durable record. Peers remember the highest version that a server has announced, and
-//! echo it in each handshake. If a peer saw a newer version from an earlier run than the server
-//! recovered, the server exits with an [error](chatroom_machine::Machine::refusal). It first
-//! persists the missing range as a [`Gap`]. Otherwise the *epoch*, a higher number that the server
-//! writes at each start, would make the disk look current at the next start.
+//! echo it in each handshake. If a peer remembers a version from an earlier run that is newer than
+//! the version recovered from disk, the server exits with an
+//! [error](chatroom_machine::Machine::refusal).
+//!
+//! Before exiting, the server persists the missing range as a [`Gap`]. Otherwise the *epoch*, a
+//! higher number that the server writes at each start, would make the disk look current at the next
+//! start.
 //!
 //! A version is announced only once it is durable, so a crash never looks like a rollback. A server
 //! with an empty disk may start, but its protocol [can learn](crate::Context::has_lost_files) that

@@ -120,9 +120,9 @@ impl<'a> Run<'a> {
         self.rest.len()
     }
 
-    /// Takes messages for as long as they fit into `out`, writes each there after a `separator`,
-    /// and calls `joined` with it. Returns the number of bytes that they occupy. What follows them
-    /// in `out` may be overwritten.
+    /// Consumes as many messages as fit into `out`. Each message is written to `out` after a
+    /// `separator`, and passed to `joined`. Returns the number of bytes used. The rest of `out` may
+    /// be overwritten.
     pub fn join(&mut self, separator: u8, out: &mut [u8], mut joined: impl FnMut(&[u8])) -> usize {
         let mut used = 0;
         while let Some(line) = self.peek()
@@ -140,9 +140,9 @@ impl<'a> Run<'a> {
         used
     }
 
-    /// Takes messages for as long as they have `length` bytes and fit into `out`, and writes each
-    /// there after a `separator`. Returns their number. What follows them in `out` may be
-    /// overwritten.
+    /// Consumes messages as long as they are `length` bytes long and fit into `out`. Each message
+    /// is written to `out` after a `separator`. Returns the number of messages. The rest of `out`
+    /// may be overwritten.
     pub fn join_into(&mut self, length: usize, separator: u8, out: &mut [u8]) -> usize {
         let mut count = 0;
         for entry in out.chunks_exact_mut(length.saturating_add(1)) {

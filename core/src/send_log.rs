@@ -1,6 +1,6 @@
-//! The log of what a server broadcasts, encoded once and shared by all its links: each link reads
-//! it from its own offset. A block is freed once every link has passed it and it is not retained
-//! for resending.
+//! The log of a server's broadcasts, which are encoded once and shared by all links. Each link
+//! reads the log at its own offset. A block is freed once every link has passed it and it is not
+//! retained for resending.
 
 use crate::config::ACK_EVERY;
 use alloc::collections::VecDeque;

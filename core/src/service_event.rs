@@ -1,4 +1,4 @@
-//! The events of a node's services, whose types differ.
+//! A common type for the events of a node's services, each of which has its own event type.
 
 use crate::event::NodeEvent;
 use alloc::format;

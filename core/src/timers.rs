@@ -1,8 +1,8 @@
 //! The timers of a node: one deadline for each kind, and the earliest of them.
 //!
-//! A deadline is a lower bound: when a peer is heard, its own deadline moves but the timer stays,
-//! so that the cost of a message does not grow with the number of links. When a timer fires,
-//! everything of its kind is checked and the timer is set again.
+//! A deadline is a lower bound. When data arrives from a peer, that peer's deadline moves but the
+//! timer is not reset, so that the cost of a message does not grow with the number of links. When a
+//! timer fires, all deadlines of that kind are checked and the timer is set again.
 
 use chatroom_machine::{Duration, Instant};
 

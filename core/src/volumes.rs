@@ -1,6 +1,4 @@
 //! The records of a protocol that the driver has not reported as durable yet, by storage volume.
-//!
-//! The *driver* does the server's I/O, and a *volume* is one log or snapshot on disk.
 
 use crate::outputs::Outputs;
 use crate::timers::Timer;

@@ -4,7 +4,7 @@ use alloc::boxed::Box;
 use chatroom_machine::Duration;
 use core::fmt;
 
-/// A lasting condition that the operator of a server should know of: see
+/// An ongoing condition that needs an operator's attention: see
 /// [`Node::warnings`](crate::Node::warnings).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -17,30 +17,30 @@ pub enum Warning {
         /// The largest message that the peer accepts, in bytes.
         longest: usize,
     },
-    /// A peer has another suspicion timeout. The longer one applies to the link.
+    /// A peer has a different suspicion timeout. The longer one applies to the link.
     OtherSuspicion {
         /// The peer's id.
         peer: u32,
         /// The peer's suspicion timeout.
         suspicion: Duration,
     },
-    /// A peer does not run one of this server's [services](crate::Services), or another protocol
-    /// under its name.
+    /// A peer does not run one of this server's [services](crate::Services), or runs a different
+    /// protocol under that service's name.
     NoService {
         /// The peer's id.
         peer: u32,
         /// The name of the service.
         service: Box<str>,
     },
-    /// Records wait, and the disk has stored nothing for longer than the suspicion timeout.
+    /// Writes are outstanding, and none has completed for longer than the suspicion timeout.
     DiskStalled,
-    /// Maintenance waits, because the disk has no space for another copy of some state.
+    /// Maintenance is postponed because the disk has no space for another copy of some state.
     DiskTooFull,
     /// Replicated state is close to its quota, or has reached it.
     NearlyFull {
         /// The name of the service, agent or shard.
         name: Box<str>,
-        /// At least this share of the quota is used.
+        /// At least this percentage of the quota is used.
         percent: u64,
         /// The quota in bytes.
         quota: usize,

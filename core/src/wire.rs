@@ -1,8 +1,5 @@
 //! Parses and encodes the lines between servers. Knows the grammar, the protocol's name and the
 //! size of the grid, but nothing about connections.
-//!
-//! An *incarnation* is one run of a server's process, identified by a number. A *session* with a
-//! peer lasts as long as one connection to it.
 
 use crate::event::CloseReason;
 use crate::rollback::{DiskVersion, VersionReport};

@@ -15,8 +15,8 @@ use core::fmt;
 /// 3. ask [`poll_timeout`](Machine::poll_timeout) when to call
 ///    [`handle_timeout`](Machine::handle_timeout), and wait for that moment or for I/O.
 ///
-/// A driver may make several calls before it drains: undrained output stays queued, and makes
-/// `poll_timeout` due at once.
+/// A driver may make several calls before it drains. Undrained output stays queued, and makes
+/// `poll_timeout` due immediately.
 ///
 /// A protocol's machine must not read a clock or draw entropy, and must produce the same outputs
 /// for the same inputs. The TLS wrapper is exempt.
@@ -33,14 +33,14 @@ use core::fmt;
 /// no message, no [`Action::Discard`] of what the record replaces. The driver can't know which
 /// bytes depend on which record, so this is the machine's duty.
 ///
-/// Records of different volumes are not ordered: a record of one may be durable while an earlier
-/// record of another is lost. Where the order matters, store the second after the first is
-/// reported.
+/// Records of different volumes are not ordered: a record in one volume may be durable while an
+/// earlier record in another is lost. Where the order matters, store the second record only after
+/// the first has been reported as durable.
 ///
-/// A failed write or sync is not reported: the driver ends the run with an error and never retries.
-/// After a failed sync the contents of the disk are unknown, and the next sync may succeed without
-/// writing the data (Rebello et al., "Can Applications Recover from fsync Failures?", USENIX ATC
-/// 2020).
+/// A failed write or sync is not reported to the machine: the driver ends the run with an error and
+/// never retries. After a failed sync the contents of the disk are unknown, and the next sync may
+/// succeed without writing the data (Rebello et al., "Can Applications Recover from fsync
+/// Failures?", USENIX ATC 2020).
 ///
 /// # The rules
 ///
@@ -58,31 +58,38 @@ use core::fmt;
 ///
 /// **Time.** Timestamps never decrease (`time-went-back`). `poll_timeout` returns when to call
 /// `handle_timeout`; `None` means that no timeout is pending, and the driver waits for its sockets
-/// without a timer. An early call does nothing. While output is waiting to be polled, a timeout is
-/// due (`undrained-not-due`). After `handle_timeout` and a drain, the next timeout is strictly in
-/// the future (`timeout-not-ahead`). A drain terminates: while time stands still there are at most
-/// four million actions (`livelock`).
+/// without a timer. Calling it early does nothing. While output is waiting to be polled, a timeout
+/// is due (`undrained-not-due`). After `handle_timeout` and a drain, the next timeout is strictly
+/// in the future (`timeout-not-ahead`). A drain must terminate: a machine may emit at most four
+/// million actions without time advancing (`livelock`).
 ///
 /// **Handles.** A machine allocates a handle with [`Action::Dial`] or in `handle_accepted`. The
 /// handle is dead once its [`Action::Close`] has been polled, once the driver has reported
 /// [`Dialled::Failed`] or [`Disconnect::Broken`], or after the halt. Only then may its slot be
 /// reused (`slot-in-use`), with a higher generation than any earlier user of the slot had
 /// (`generation-reused`). Slots are dense: a slot is used for the first time only if all lower
-/// slots have been used (`slots-not-dense`). Actions name live handles (`dead-handle`); an action
-/// that was queued before the driver reported the end of its connection may still be polled, and
-/// the driver ignores it.
+/// slots have been used (`slots-not-dense`). Actions must refer to live handles (`dead-handle`).
+/// However, an action that was queued before the driver reported the end of its connection may
+/// still be polled, and the driver ignores it.
 ///
-/// **Calls.** A valid call never returns an `Err` (`valid-call-refused`), except that
-/// `handle_accepted`, `handle_rights` and `handle_remotes` may always refuse, and that a call may
-/// return [`ApiMisuse::Stale`] if the machine has closed the connection and the `Close` has not
-/// been polled yet. An invalid call returns an `Err` (`invalid-call-accepted`) of the right kind
-/// (`wrong-error`) and changes nothing; neither does a repeated start or shutdown, a timeout that
-/// is not due, or any call after the halt (`unexpected-output`). These calls are invalid: a call
-/// with a handle that is dead or was never allocated (`call-on-dead`); received bytes, sent bytes
-/// or an end before the outcome of the dial was reported, a second outcome of a dial, received
-/// bytes or a second `Finished` after [`Disconnect::Finished`], a recovered record after the start
-/// (`call-in-wrong-state`); more bytes reported as sent than were pending, or more log records
-/// reported as stored than were unsaved (`sent-too-much`).
+/// **Calls.** A valid call never returns an `Err` (`valid-call-refused`), with two exceptions.
+/// First, `handle_accepted`, `handle_rights` and `handle_remotes` may always refuse. Second, a call
+/// may return [`ApiMisuse::Stale`] if the machine has closed the connection and the `Close` has not
+/// been polled yet.
+///
+/// An invalid call returns an `Err` (`invalid-call-accepted`) of the right kind (`wrong-error`) and
+/// has no effect. A repeated start or shutdown, a timeout that is not due, and any call after the
+/// halt also have no effect (`unexpected-output`). A call is invalid if it:
+///
+/// - uses a handle that is dead or was never allocated (`call-on-dead`);
+///
+/// - reports received bytes, sent bytes or a disconnect before the outcome of the dial, reports
+///   that outcome twice, reports received bytes or a second `Finished` after
+///   [`Disconnect::Finished`], or reports a recovered record after the start
+///   (`call-in-wrong-state`);
+///
+/// - reports more bytes as sent than were pending, or more log records as stored than were unsaved
+///   (`sent-too-much`).
 ///
 /// **Reading.** While a connection is paused, a driver reports neither bytes nor
 /// [`Disconnect::Finished`] on it (`read-while-paused`). A machine pauses only connections that are
@@ -115,8 +122,8 @@ pub trait Machine {
     /// on them.
     type Event: Event;
 
-    /// Returns the volumes of this machine, indexed by [`VolumeId`]: none by default, at most 256,
-    /// and always the same ones.
+    /// Returns the volumes of this machine, indexed by [`VolumeId`]. The list is empty by default,
+    /// can have at most 256 entries, and must never change.
     ///
     /// A driver without a storage directory refuses to run a machine that has volumes.
     #[must_use]
@@ -124,10 +131,10 @@ pub trait Machine {
         &[]
     }
 
-    /// Handles a record recovered from `volume`: for a log, every record that was not discarded, in
-    /// order; for a snapshot, the newest. Volumes are recovered one after the other, in the order
-    /// of their ids. Called before [`handle_start`](Machine::handle_start); the resulting output is
-    /// polled after that.
+    /// Handles a record recovered from `volume`. For a log, the driver passes every record that was
+    /// not discarded, in order. For a snapshot, it passes only the newest record. Volumes are
+    /// recovered one after the other, in the order of their ids. Called before
+    /// [`handle_start`](Machine::handle_start); the resulting output is polled after that.
     ///
     /// `number` counts the records of the volume from 0, across restarts. Discarded records may be
     /// recovered too, and so may records that were never reported as stored, if the previous
@@ -144,8 +151,8 @@ pub trait Machine {
         let _ = (now, volume, next);
     }
 
-    /// Returns why the machine can't run with what its volumes contain: one line for an operator,
-    /// without stored data. `None`, which is the default, means that it can.
+    /// Returns why the machine can't run with the contents of its volumes, or `None` (the default)
+    /// if it can. The reason is a single line for an operator, and must not quote stored data.
     ///
     /// The driver checks this after recovery, and does not start the machine if there is a reason.
     /// It checks again after [`Action::Halt`], because a machine may learn only from its peers that
@@ -166,8 +173,8 @@ pub trait Machine {
     /// socket.
     ///
     /// # Errors
-    /// [`Refused`] if the machine does not take the connection: the driver closes the socket at
-    /// once.
+    /// [`Refused`] if the machine rejects the connection. The driver then closes the socket
+    /// immediately.
     fn handle_accepted(
         &mut self,
         now: Instant,
@@ -198,7 +205,7 @@ pub trait Machine {
     ///
     /// # Errors
     /// [`Refused`] if the machine does not enforce permissions, which is the default, or the
-    /// connection is not open. The caller must not let the client in then.
+    /// connection is not open. In that case, the caller must reject the client.
     fn handle_rights(&mut self, now: Instant, conn: Conn, rights: Rights) -> Result<(), Refused> {
         let _ = (now, conn, rights);
         Err(Refused)
@@ -233,7 +240,7 @@ pub trait Machine {
     ) -> Result<(), ApiMisuse>;
 
     /// Notifies the machine that the first `count` [`unsaved`](Machine::unsaved) records of
-    /// `volume` are durable or, for a snapshot, were replaced by a later one that is.
+    /// `volume` are durable or, for a snapshot, were replaced by a later record that is durable.
     ///
     /// # Errors
     /// [`ApiMisuse::TooMuch`] if fewer records were unsaved, or there is no such volume.
@@ -251,8 +258,8 @@ pub trait Machine {
         }
     }
 
-    /// Notes how many bytes are free on the disk, so that optional writes can wait for space. This
-    /// call causes no output, and may come before the start.
+    /// Tells the machine how many bytes are free on the disk, so that optional writes can wait for
+    /// space. This call causes no output, and may come before the start.
     ///
     /// A driver that can measure the free space reports it after recovery, and then each change
     /// that it sees. It measures after each batch, before it calls
@@ -294,9 +301,9 @@ pub trait Machine {
     #[must_use]
     fn poll(&mut self) -> Option<Action<Self::Event>>;
 
-    /// Returns one contiguous chunk of the bytes queued for `conn`, starting `skip` bytes in; empty
-    /// if there are no more or `conn` is not open. A driver that gathers chunks for one send skips
-    /// those it already has.
+    /// Returns one contiguous chunk of the bytes queued for `conn`, starting `skip` bytes in. The
+    /// chunk is empty if there are no more bytes or `conn` is not open. To gather several chunks
+    /// for one write, a driver skips the bytes that it already has.
     #[must_use]
     fn pending(&self, conn: Conn, skip: usize) -> &[u8];
 
@@ -310,23 +317,24 @@ pub trait Machine {
     }
 
     /// Returns when to call [`handle_timeout`](Machine::handle_timeout) next, and why; `None` if no
-    /// timeout is pending, as after [`Action::Halt`]. A driver then waits for its sockets alone.
+    /// timeout is pending, as after [`Action::Halt`]. A driver then waits only for socket I/O.
     #[must_use]
     fn poll_timeout(&self) -> Option<Timeout>;
 
-    /// Reports, once each, the connections that a timeout may now close for being silent or
-    /// stalled, and returns true. Before a timeout at or after [`Timeout::suspects_at`], a driver
-    /// then has to read from and write to only these, and not thousands of idle clients. By default
-    /// it reports nothing and returns false, which means that any connection may be closed.
+    /// Reports each connection that a timeout may now close for being silent or stalled, exactly
+    /// once, and returns true. Before a timeout at or after [`Timeout::suspects_at`], a driver then
+    /// has to read from and write to only these connections, instead of thousands of idle clients.
+    /// The default implementation reports nothing and returns false, which means that any
+    /// connection may be closed.
     #[must_use]
     fn suspects(&self, report: &mut dyn FnMut(Conn)) -> bool {
         let _ = report;
         false
     }
 
-    /// Returns how many bytes of `conn` the machine can handle now without reaching any of its
-    /// limits; 0 by default. This is only a hint: a driver may read that much at once if it is more
-    /// than its usual read, so that a burst causes fewer and larger writes.
+    /// Returns how many bytes from `conn` the machine can handle now without reaching any of its
+    /// limits; 0 by default. This is only a hint: a driver may read that much in a single read,
+    /// even if it usually reads less, so that a burst causes fewer and larger writes.
     #[must_use]
     fn input_room(&self, conn: Conn) -> usize {
         let _ = conn;
@@ -378,8 +386,8 @@ pub trait Event: fmt::Debug + fmt::Display {
     #[must_use]
     fn level(&self) -> Level;
 
-    /// Returns what kind of event it is, and which peer it concerns. Logs count events as
-    /// repetitions if both are the same.
+    /// Returns the kind of event, and the peer that it concerns. Logs treat events with the same
+    /// kind and peer as repetitions.
     #[must_use]
     fn kind(&self) -> (&'static str, Option<u32>) {
         ("event", None)
@@ -418,10 +426,10 @@ pub struct RemoteId(pub u32);
 
 /// The handle of one connection of one machine, valid while the connection is open.
 ///
-/// A *slot* is an index into the machine's table of connections. Slots are reused, but each use has
-/// a new generation, so a report about a dead connection can't affect the next user of its slot.
-/// Slots are small and dense, so that a driver can index a table with them. [`Machine`] specifies
-/// when a slot may be reused.
+/// A handle consists of a slot and a generation. Slots are reused, but each use has a new
+/// generation, so a report about a dead connection can't affect the next user of its slot. Slots
+/// are small and dense, so that a driver can index a table with them. [`Machine`] specifies when a
+/// slot may be reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Conn {
     slot: u32,
@@ -474,7 +482,8 @@ pub enum Action<E> {
     Pause(Conn),
     /// Read from the connection again.
     Resume(Conn),
-    /// Close both directions of the connection. Its handle is dead: no more calls with it.
+    /// Close both directions of the connection. Its handle is now dead, and must not be used in
+    /// further calls.
     Close(Conn),
     /// Stop accepting on this listener until [`ResumeAccept`](Action::ResumeAccept). New
     /// connections wait in the operating system's backlog.
@@ -492,7 +501,7 @@ pub enum Action<E> {
         /// The number of the last record that is not needed.
         through: u64,
     },
-    /// An event for logs and metrics. The driver has nothing to do for it.
+    /// An event for logs and metrics. The driver does not have to act on it.
     Event(E),
     /// The machine has ended. This is the last action.
     Halt(Halt),
@@ -525,7 +534,7 @@ pub enum Halt {
     /// Gracefully, after [`Machine::handle_shutdown`] or by the machine's own decision: all queued
     /// output has been sent.
     Done,
-    /// Gracefully, but the time bound passed before all queued output was sent.
+    /// Gracefully, but the shutdown timed out before all queued output was sent.
     Unfinished,
 }
 
@@ -559,7 +568,7 @@ impl fmt::Display for Refused {
 
 impl core::error::Error for Refused {}
 
-/// A call that a correct driver does not make. It has not changed the machine.
+/// An invalid call, which indicates a bug in the driver. The call had no effect on the machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ApiMisuse {
     /// The handle names no open connection: it was closed, or was never allocated.
@@ -592,7 +601,7 @@ pub struct Timeout {
     /// What is due then, for logs and traces.
     pub reason: &'static str,
     /// When [`Machine::handle_timeout`] may next close connections for being silent. Before a call
-    /// at or after this moment, a driver delivers what has arrived on all connections that are
+    /// at or after this moment, a driver delivers the available input on all connections that are
     /// being read, so that a peer is not suspected while its bytes wait in a socket.
     /// [`Machine::suspects`] may narrow these connections down.
     pub suspects_at: Option<Instant>,

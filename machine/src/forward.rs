@@ -1,4 +1,4 @@
-//! Passes the calls that a wrapper does not change to the machine inside it.
+//! Forwards the calls that a wrapper does not override to the inner machine.
 
 /// Implements the named methods of [`Machine`](crate::Machine) by calling them on another machine.
 ///

@@ -1,12 +1,16 @@
 //! The contract between a protocol and its driver: a runtime on real sockets, a recorder or a
-//! simulator. `no_std`, without dependencies; this crate knows nothing about peers or chat.
+//! simulator. This crate is `no_std`, has no dependencies, and knows nothing about peers or chat.
 //!
-//! A protocol implements [`Machine`]. A driver owns sockets and a clock, reports events with
-//! `handle_*`, performs each [`Action`] that [`Machine::poll`] returns, and waits until the moment
-//! that [`Machine::poll_timeout`] returns.
+//! A protocol implements [`Machine`], which holds a server's logic without any I/O. A driver owns
+//! sockets and a clock, reports events with `handle_*`, performs each [`Action`] that
+//! [`Machine::poll`] returns, and waits until the deadline that [`Machine::poll_timeout`] returns.
 //!
-//! A driver calls the machine, then performs its actions. Here the transport takes everything at
-//! once:
+//! To *drain* a machine is to poll it until it has no more actions. *Pending* bytes are output that
+//! is queued for a connection but has not been sent yet. A connection's *slot* is its index in the
+//! machine's connection table, and is reused after the connection has ended.
+//!
+//! A driver calls the machine, then performs its actions. In this example, the transport accepts
+//! all bytes immediately:
 //!
 //! ```
 //! use chatroom_machine::{Action, ApiMisuse, Conn, Instant, Machine, gather};

@@ -3,7 +3,7 @@
 use alloc::boxed::Box;
 use core::panic::{RefUnwindSafe, UnwindSafe};
 
-/// The size of [`Pages`] in bytes: that of a huge page on most processors.
+/// The size of [`Pages`] in bytes, which is the size of a huge page on most processors.
 pub const PAGES_SIZE: usize = 2 << 20;
 
 /// A block of [`PAGES_SIZE`] bytes with unspecified initial contents, which is freed when it is

@@ -33,7 +33,7 @@ impl Role {
     }
 
     /// Returns the role's name in certificates and error replies. The role `write` is spelt `speak`
-    /// there, because releases 01babe3 and 502d186 know only that name and recordings contain it.
+    /// there, because early 0.1.0 releases accept only that name and recordings contain it.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {

@@ -44,16 +44,16 @@ impl fmt::Display for VolumeId {
     }
 }
 
-/// Records of logs, each as its volume and number: see
+/// A list of log records, each identified by its volume and number: see
 /// [`Machine::take_abandoned`](crate::Machine::take_abandoned).
 pub type Abandoned = Vec<(VolumeId, u64)>;
 
 /// The maximum size of a record in bytes. A driver may treat a longer one like a full disk.
 pub const RECORD_MAX: usize = 256 << 20;
 
-/// A record of a log with which a machine gets discarded records off the disk, where they may
-/// otherwise stay for any time. It is stored and recovered like any other.
+/// A special log record that forces discarded records to be removed from the disk, where they could
+/// otherwise remain indefinitely. It is stored and recovered like any other record.
 ///
-/// The machine stores one barrier, discards all records before it, and stores a second one. Once that
-/// is reported as stored, no file holds those records.
+/// The machine stores one barrier, discards all records before it, and stores a second one. Once
+/// the second barrier is reported as stored, no file holds the discarded records.
 pub const LOG_BARRIER: &[u8] = b"\xffchatroom log barrier";

@@ -1,12 +1,12 @@
-//! Moments and durations, in microseconds.
+//! Instants and durations, in microseconds.
 
 use core::fmt;
 use core::ops::{Add, Sub};
 
-/// A moment: microseconds since an origin that the driver chooses.
+/// A point in time, in microseconds since an origin that the driver chooses.
 ///
-/// The moments passed to one machine never decrease: a driver whose clock steps back repeats the
-/// last moment.
+/// The instants passed to a machine never decrease. If the driver's clock steps back, the driver
+/// repeats the last instant.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Instant(u64);
 
@@ -18,7 +18,7 @@ impl Instant {
     /// The driver's origin.
     pub const ZERO: Self = Self(0);
 
-    /// Returns the moment `us` microseconds after the origin.
+    /// Returns the instant `us` microseconds after the origin.
     #[must_use]
     pub const fn from_micros(us: u64) -> Self {
         Self(us)
@@ -47,7 +47,7 @@ impl Duration {
         Self(us)
     }
 
-    /// Returns a duration of `ms` milliseconds; saturates.
+    /// Returns a duration of `ms` milliseconds, saturating on overflow.
     #[must_use]
     pub const fn from_millis(ms: u64) -> Self {
         Self(ms.saturating_mul(1000))
@@ -59,7 +59,7 @@ impl Duration {
         self.0
     }
 
-    /// Returns `n` times the length; saturates.
+    /// Multiplies the duration by `n`, saturating on overflow.
     #[must_use]
     pub const fn times(self, n: u64) -> Self {
         Self(self.0.saturating_mul(n))

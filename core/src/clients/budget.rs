@@ -2,13 +2,13 @@
 //!
 //! Backpressure comes first, and connections are closed only if it does not help:
 //!
-//! - Above a quarter of the budget, memory is *short*. Clients with large unfinished requests take
-//!   turns, so that a few requests complete instead of all growing together. A client that gets a
-//!   reply then, and has more than 4 KiB of unsent output, must read some of it before its next
-//!   request is handled.
-//! - While replies take more than half, the protocol is asked to hold back further ones. If that
-//!   lasts for [`TIMEOUT`], the clients with the most unsent output are closed.
-//! - Above the whole budget, the clients that hold the most are closed at once.
+//! - Above a quarter of the budget, memory is *short*. Clients with large unfinished requests are
+//!   read in turn, so that a few requests complete instead of all buffers growing together. If a
+//!   client gets a reply while memory is short, and has more than 4 KiB of unsent output, it must
+//!   read some of that output before its next request is handled.
+//! - While replies use more than half of the budget, the protocol is asked to hold back further
+//!   replies. If that lasts for [`TIMEOUT`], the clients with the most unsent output are closed.
+//! - Above the whole budget, the clients that use the most memory are closed immediately.
 
 use super::{Client, Clients, SMALL_BUFFER};
 use crate::error_code::ErrorCode;

@@ -1,11 +1,12 @@
-//! Connection slots, which limit the number of clients that are served at once.
+//! Connection slots, which limit the number of clients that are served concurrently.
 //!
 //! A client requests a slot with its first valid command. If all slots are in use, an idle client
 //! is evicted, or the new client waits briefly and is then rejected. These slots are only counted,
 //! and are unrelated to the table index `Conn::slot`.
 //!
-//! [`RESERVED_SLOTS`] further slots serve only the commands of operators. Ordinary clients begin
-//! with `status` too, so the holder of such a slot needs a regular one for any other command.
+//! Another [`RESERVED_SLOTS`] slots are reserved for operator commands. Ordinary clients also begin
+//! with `status`, so a client in a reserved slot must acquire a regular slot before it can run any
+//! other command.
 
 use super::{CHUNK_SIZE, Client, Clients, FEW_CLIENTS, Wait};
 use crate::config::{IDLE, Limits, PLACE_TIMEOUT, RESERVED_SLOTS};

@@ -1,9 +1,10 @@
-//! Spreads the writes for a line that goes to many clients over several timeouts.
+//! Spreads the writes for a line with many recipients over several timer ticks.
 //!
 //! The driver carries out all actions of a call before it reads or sends anything else. Encrypting
-//! and writing a long message for thousands of clients at once would delay heartbeats until peers
-//! drop their links. So the line is queued for all clients, but only some are announced to the
-//! driver in each call. Lines that are published meanwhile share the others' later write.
+//! and writing a long message for thousands of clients in one call would delay heartbeats until
+//! peers drop their links. So the line is queued for all clients, but only some of the clients are
+//! announced to the driver in each call. For the remaining clients, lines published in the meantime
+//! go out in the same write.
 
 use super::Clients;
 use crate::outputs::Outputs;

@@ -1,5 +1,5 @@
-//! The clients whose input is held back, indexed by what they wait for, so that an event costs
-//! nothing for the clients that it cannot resume.
+//! Clients whose input is paused. They are indexed by what they are waiting for, so that an event
+//! only has to visit the clients that it can resume.
 //!
 //! A waiting client has a *ticket*, a sequence number that gives the order in which clients began
 //! to wait. A *half-closed* client has closed its sending side, but may still read replies.

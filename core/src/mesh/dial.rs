@@ -1,15 +1,14 @@
-//! Dialling the peers with lower ids. The pauses between two dials of the same peer grow with
-//! failures, with sessions that do not last, and with the number of missing peers. A *session* is
-//! the time for which a peer is up on one connection.
+//! Dials the peers with lower ids. The backoff between attempts grows with failures, with
+//! short-lived sessions, and with the number of missing peers.
 //!
-//! A peer that runs another protocol or belongs to another cluster is dialled every 700 ms. For the
-//! others, the pause is drawn at random between half of a bound (about seven eighths, if many peers
-//! are missing) and the full bound. By default the bound is:
-//! - 10 ms, doubling to 80 ms, and again 10 ms once a session has lasted 250 ms;
+//! A peer that runs another protocol or belongs to another cluster is dialled every 700 ms. For
+//! other peers, the delay is drawn at random between half of a bound (about seven eighths, if many
+//! peers are missing) and the full bound. By default the bound is:
+//! - 10 ms, doubling to 80 ms, and reset to 10 ms once a session has lasted 250 ms;
 //! - up to 400 ms while sessions are shorter than that;
-//! - up to 2.5 ms for each missing peer if more than 32 are missing, but at most 2.5 s. It starts
-//!   at a sixteenth of that, if this is more than 10 ms. For a peer that was up, it doubles only up
-//!   to 900 ms, and then grows by a sixteenth with each failure.
+//! - up to 2.5 ms for each missing peer if more than 32 are missing, but at most 2.5 s. The bound
+//!   starts at a sixteenth of this cap, if that is more than 10 ms. For a peer that has been up
+//!   before, the bound doubles only up to 900 ms, and then grows by a sixteenth with each failure.
 
 use super::Mesh;
 use crate::config::{

@@ -3,9 +3,10 @@
 //!
 //! Such a link waits as a *contender*: it is not read, and the bytes that have already arrived on
 //! it are buffered. If the peer has restarted, its current link ends or falls silent, and the
-//! contender that was made first takes its place, then the next, so that the messages of a peer
-//! that restarts repeatedly keep their order. Otherwise the contenders are closed. The decision is
-//! made in a timer, because the driver reads all links before that timer fires.
+//! oldest contender takes over. Promoting contenders oldest first preserves the order of messages
+//! from a peer that restarts repeatedly. If the current link stays active, the contenders are
+//! closed. The decision is made in a timer, because the driver reads all links before that timer
+//! fires.
 //!
 //! Contenders count towards the listener's limit on unidentified connections, which bounds their
 //! number.

@@ -1,8 +1,6 @@
 //! The lines that arrive on links: messages, and control lines such as `ping` and `hello`.
 //!
-//! A *link* is a connection between two servers, and has a *session* once it has identified its
-//! peer. A message body that contains newlines follows its line as a *frame*, which is prefixed
-//! with its length.
+//! A message body that contains newlines is sent as a frame after the message's line.
 
 use super::{Mesh, Message, Report};
 use crate::event::{CloseReason, NodeEvent};

@@ -1,10 +1,8 @@
 //! The limits that peers announce in `hello`, their handshake line. They can differ within a grid,
 //! for example during a rolling configuration change.
 //!
-//! A *session* with a peer lasts as long as one connection to it.
-//!
-//! A client's message is rejected up front if it exceeds any peer's size limit. Once accepted, it
-//! would close that peer's link on every attempt to deliver it.
+//! A client's message is rejected up front if it exceeds any peer's size limit. If the server
+//! accepted such a message, it would close that peer's link on every attempt to deliver it.
 
 use super::{Mesh, Report};
 use crate::config::{ACK_EVERY, Limits, SAFE_TEXT};

@@ -1,4 +1,5 @@
-//! Servers that join or leave the grid while this one runs: always those with the highest ids.
+//! Handles servers joining or leaving the grid at run time. Only the servers with the highest ids
+//! can join or leave.
 
 use super::{Mesh, Peer};
 use crate::event::{CloseReason, NodeEvent};

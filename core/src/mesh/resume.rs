@@ -1,13 +1,13 @@
 //! The handshake that follows the first `ping`. It checks that two servers are compatible, and
 //! resumes their broadcasts where the previous session stopped, provided that neither has
-//! restarted. A *session* lasts as long as one link (connection) between the two.
+//! restarted.
 //!
 //! A receiver counts the peer's broadcasts and acknowledges them at each heartbeat and whenever
 //! [`ACK_EVERY`](crate::ACK_EVERY) bytes have arrived. A sender retains unacknowledged broadcasts,
 //! up to the lag limit, even while the peer is down. When the two are linked again, the receiver's
 //! `hello` states what it has received, and the sender's `from` states where the broadcasts
-//! continue: at that position or, if the sender no longer retains it, at a later one, which tells
-//! the receiver how many it has lost.
+//! continue. If the sender has already discarded the broadcasts at the receiver's position, it
+//! continues from a later position, and the difference tells the receiver how many were lost.
 
 use super::{Mesh, Report};
 use crate::config::{HELLO_TIMEOUT, LATE_HELLO_TIMEOUT};

@@ -8,9 +8,6 @@
 //! peer's heartbeats arrive. Kernels open the TCP receive window in steps, so a peer that steadily
 //! reads 0.1 MB/s accepts nothing for 1.3 s at a time, and only waiting distinguishes it from a
 //! stopped server. With a receive buffer of 200 kB, such a peer is still dropped.
-//!
-//! A *session* with a peer lasts as long as one link to it. If sessions *resume*, a new one
-//! continues the broadcasts where the previous one stopped.
 
 use super::Mesh;
 use crate::counters::Session;

@@ -1,5 +1,5 @@
-//! The driver's calls to a node. Each goes to the layer that owns the connection; then the node
-//! resumes what was waiting.
+//! Dispatches the driver's calls. Each call goes to the layer that owns the connection, after which
+//! the node resumes any work that was waiting.
 
 use super::erased::AnyProtocol;
 use super::{AnyNode, LINKS, MASTERS, Phase};

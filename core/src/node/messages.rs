@@ -1,4 +1,4 @@
-//! Passes the messages of peers, and the changes of their links, to the protocol.
+//! Passes peer messages and link state changes to the protocol.
 
 use super::{AnyNode, Phase};
 use crate::event::CloseReason;

@@ -1,7 +1,4 @@
 //! Passes the requests of clients to the protocol, and applies backpressure to the clients.
-//!
-//! A request is a line, or a *frame*, which is prefixed with its length. To be served, a client
-//! needs one of a limited number of *connection slots*.
 
 use super::erased::{Input, Request, Unhandled};
 use super::{AnyNode, MAX_MESSAGE_LIMIT, Phase};

@@ -1,8 +1,7 @@
-//! The links of services: channels that share the node's link with a peer. The *node* is this
-//! server, which hosts several *services*, each with its own protocol. A *link* is its connection
-//! to another server.
+//! Multiplexes the links of services as channels over the host node's link to each peer.
 //!
-//! The node's messages are these, where `NUMBER` names a channel for as long as the link lasts:
+//! The host nodes exchange the following messages, where `NUMBER` names a channel for as long as
+//! the link lasts:
 //!
 //! - `has SERVICE WORD …`: the sender's services, each with the first word of its messages. Sent
 //!   first, and again when a service stops or restarts.

@@ -1,10 +1,10 @@
 //! The records of all services, in one log: syncing one file for many services costs hardly more
 //! than for one.
 //!
-//! Each record begins with its service, its *volume* (the service's own log or snapshot to which it
-//! belongs) and its number. The log can only be shortened at its start, where the records of a
-//! service that seldom stores anything may still be needed. These are then written again at the
-//! end, so everything that is needed is also kept in memory.
+//! Each record begins with its service, its volume within that service, and its number. The log can
+//! only be truncated from the front, but the oldest records may still be live if their service
+//! rarely writes. Such records are appended to the log again, which is why all live records are
+//! also kept in memory.
 //!
 //! The log is compacted when its obsolete records outweigh its live records by more than
 //! `Limits::high_water`, 1 MiB by default.

@@ -78,11 +78,12 @@ type Cx<'a> = Context<'a, ServiceEvent>;
 /// the first service. `agent NAME` also selects the service `NAME` if there is one; if not, the
 /// line is passed to the first service.
 ///
-/// The services share links, heartbeats, failure detection and a stored log, and nothing else. A
-/// peer's invalid message to a service disconnects only that service from the peer; a service whose
-/// queue is full stops reading from its own clients; one that crashes starts again after half a
-/// second, with what it stored; one that can't run with its files stays down. In the last two
-/// cases, an [essential](ServiceList::essential) service halts the whole node instead.
+/// The services share links, heartbeats, failure detection and a stored log, and nothing else. If a
+/// peer sends an invalid message to a service, only that service is disconnected from the peer. A
+/// service whose queue is full stops reading from its own clients. A service that crashes restarts
+/// from its stored state after half a second, and a service that refuses its stored state stays
+/// down. In the last two cases, an [essential](ServiceList::essential) service halts the whole node
+/// instead.
 pub struct Services {
     config: Config<ServiceList>,
     services: Vec<Service>,

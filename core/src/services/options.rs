@@ -103,7 +103,8 @@ impl ServiceList {
         Self::default()
     }
 
-    /// Adds a service with the protocol `P`. Clients that name none get the first.
+    /// Adds a service with the protocol `P`. Clients that do not select a service use the first one
+    /// in the list.
     #[must_use]
     pub fn with<P: Protocol + 'static>(mut self, name: &str, options: P::Options) -> Self
     where

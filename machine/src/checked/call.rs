@@ -1,4 +1,4 @@
-//! Checks of calls on connections: which are invalid, and how the machine must answer.
+//! Checks whether each call on a connection is valid, and whether the machine responds correctly.
 
 use super::Checked;
 use super::rule::Rule;

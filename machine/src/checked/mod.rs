@@ -1,8 +1,4 @@
 //! A wrapper that enforces the contract between a machine and its driver.
-//!
-//! The *machine* is a server's logic without I/O, and the *driver* does that I/O. A *drain* polls
-//! the machine until it has no more actions. *Pending* bytes are output that is queued for a
-//! connection, but not sent yet.
 
 mod call;
 mod machine;
@@ -34,7 +30,7 @@ pub struct Checks {
 
 impl Checks {
     /// Checks every rule, including the pending bytes of every connection (the first 64 KiB of
-    /// each) after every drain: for tests. Violations are collected.
+    /// each) after every drain. Intended for tests. Violations are collected.
     #[must_use]
     pub const fn thorough() -> Self {
         Self {
@@ -63,8 +59,8 @@ impl Checks {
         }
     }
 
-    /// Restricts the checks to the rules of one side: for a test that acts as the other side and
-    /// breaks rules on purpose.
+    /// Restricts the checks to the rules of one side. Use this in a test that acts as the other
+    /// side and breaks rules on purpose.
     #[must_use]
     pub const fn only(self, side: Side) -> Self {
         Self {

@@ -1,8 +1,4 @@
 //! The named rules of the contract between machine and driver, and the report of a violation.
-//!
-//! The *machine* is a server's logic without I/O, and the *driver* does that I/O. A *slot* is the
-//! table index in a connection's handle. A *drain* polls the machine until it has no more actions.
-//! *Pending* bytes are output that is queued for a connection, but not sent yet.
 
 use alloc::string::String;
 use core::fmt;

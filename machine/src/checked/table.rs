@@ -1,8 +1,4 @@
 //! The connections and listeners of a machine, as its driver sees them.
-//!
-//! A *slot* is the table index in a connection's handle. It is reused after the connection has
-//! ended. A *drain* polls the machine until it has no more actions. *Pending* bytes are output that
-//! is queued for a connection, but not sent yet.
 
 use super::rule::Rule;
 use crate::{Conn, ListenerId};

@@ -1,7 +1,5 @@
-//! Two of the checks that only [`Checks::thorough`](super::Checks::thorough) makes: of pending
-//! bytes, and of the text of events.
-//!
-//! *Pending* bytes are output that is queued for a connection, but not sent yet.
+//! Checks pending bytes and the text of events. These checks run only with
+//! [`Checks::thorough`](super::Checks::thorough).
 
 use super::rule::Rule;
 use super::table::Stage;
