@@ -2,7 +2,6 @@
 //! types, and guards the server against their panics.
 
 use crate::agent::{Agent, Key, Origin, Output, Turn, is_error};
-use crate::format::Format;
 use crate::supervisor::Supervisor;
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -231,7 +230,7 @@ impl AgentType {
         let (is_request, is_reply) = match &turn.sender.0 {
             Origin::Client { .. } => (true, false),
             // Only a message by a route names a port for its reply.
-            Origin::Agent(_, port) if turn.format >= Format::V1 => {
+            Origin::Agent(_, port) if turn.format.reports_errors_to_agents() => {
                 (!port.is_empty(), port.is_empty())
             }
             Origin::Agent(..) | Origin::Timer => (false, false),

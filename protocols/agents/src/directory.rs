@@ -284,10 +284,10 @@ impl Directory {
 }
 
 fn bucket(kind: &AgentType, name: &str, format: Format, message: &[u8]) -> Option<u16> {
-    if format >= Format::V2 && kind.is_store() {
+    if format.has_extended_store() && kind.is_store() {
         return Store::bucket(message);
     }
-    if format >= Format::V1
+    if format.has_canonical_keys()
         && kind.is_store()
         && let Some(buckets) = Respelled::of(message)
     {

@@ -140,7 +140,7 @@ impl Entities {
     fn receive(&mut self, turn: &mut Turn<'_>, message: &[u8]) -> Result<(), Failure> {
         match &turn.sender.0 {
             Origin::Client { .. } => {
-                if turn.format >= Format::V4
+                if turn.format.has_admin_commands()
                     && let Some(command) = AdminCommand::parse(message)
                 {
                     match command {
@@ -163,7 +163,7 @@ impl Entities {
                 self.receive_reply(turn, message);
             }
             Origin::Agent(..) => match JobRequest::parse(message) {
-                Some(request) if turn.format >= Format::V3 => {
+                Some(request) if turn.format.has_background_tasks() => {
                     self.receive_background_task_request(turn, request?);
                 }
                 Some(_) | None => self.receive_call(turn, AgentCall::parse(message)?),
@@ -206,7 +206,7 @@ impl Entities {
                 self.add_index(
                     turn,
                     index,
-                    description.filter(|_| turn.format >= Format::V4),
+                    description.filter(|_| turn.format.has_index_descriptions()),
                 );
             }
             Command::Unindex { field } => self.drop_index(turn, field),
@@ -243,7 +243,7 @@ impl Entities {
             Operation::Hold(hold) => self.hold(turn, key, hold),
             Operation::Emit(lease, progress) => self.emit(turn, key, lease, progress)?,
             Operation::End(_, Ending::Result(Outcome::Error(code @ Code::Invalid, _)))
-                if turn.format < Format::V4 =>
+                if !turn.format.has_invalid_task_results() =>
             {
                 return Err(Ending::unknown(code.name()));
             }

@@ -52,7 +52,6 @@ pub(crate) use server::Server;
 use crate::codec::to_text;
 use crate::directory::Directory;
 use crate::event::Cx;
-use crate::format::Format;
 use crate::keys::GroupId;
 use crate::query::QueryResult;
 use crate::reply::Reply;
@@ -236,7 +235,7 @@ impl EntityHost {
             Request::Find { entity_type, find } => {
                 let declared = self.declarations.indexes(entity_type);
                 let fields = declared.map(|all| all.into_keys().map(String::from).collect());
-                let deployed = if server.format() >= Format::V4 {
+                let deployed = if server.format().has_index_descriptions() {
                     self.declarations.version(entity_type)
                 } else {
                     1
@@ -301,11 +300,11 @@ impl EntityHost {
                 let types = outdated_types(server, &self.executors, &self.declarations);
                 self.connections.answer(cx, waiter, encode_types(types));
             }
-            IndexRequest::Indexes(_) if server.format() < Format::V3 || !server.runs_agents() => {
+            IndexRequest::Indexes(_) if !server.format().has_indexes() || !server.runs_agents() => {
                 return Err(Failure::new(Code::Unavailable, TOO_OLD));
             }
             // Clients need not tell this from the answer of the older server itself.
-            IndexRequest::Indexes(_) if server.format() < Format::V4 => {
+            IndexRequest::Indexes(_) if !server.format().has_index_descriptions() => {
                 let reason = "`indexes` needs version 0.1.2 or later on all servers";
                 return Err(Failure::new(Code::Invalid, reason));
             }
@@ -641,7 +640,8 @@ fn check_request(
     if request.verb.since() > syntax || syntax < Syntax::V3 && has_caller(request) {
         return Err(Failure::new(Code::Unavailable, TOO_OLD));
     }
-    if request.entity_type().is_some() && (server.format() < Format::V2 || !server.runs_agents()) {
+    if request.entity_type().is_some() && (!server.format().has_entities() || !server.runs_agents())
+    {
         let reason = "the grid is starting, or not all of its servers support entities";
         return Err(Failure::new(Code::Unavailable, reason));
     }

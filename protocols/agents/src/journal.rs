@@ -314,7 +314,7 @@ impl Journal {
     /// Returns the chunks that the driver may now replace with a [`LOG_BARRIER`]. There are none while
     /// the server could still be rolled back to a release that can't read a barrier.
     pub(crate) fn take_abandoned(&mut self) -> Vec<u64> {
-        if self.format < Format::V4 {
+        if !self.format.has_log_barriers() {
             self.abandoned.clear();
         }
         core::mem::take(&mut self.abandoned)
@@ -383,7 +383,7 @@ impl Journal {
                 }
             }
             ToStore::Begin => {
-                let first = if format == Format::V0 {
+                let first = if !format.is_recorded() {
                     write(BEGIN, &[])
                 } else {
                     write(BEGIN_WITH_FORMAT, &[format as u8])
@@ -403,7 +403,7 @@ impl Journal {
             }
             ToStore::Abandon => {
                 // Without this record, a restart would hold the chunks until the end of the log.
-                if format >= Format::V2 {
+                if format.logs_abandoned_checkpoints() {
                     write(ABANDON, &[]);
                 }
                 self.open.remove(&group);

@@ -227,7 +227,7 @@ impl Proposals {
         let step = |at: u64| {
             let step = ((at - self.last) / TIME_STEPS).max(MIN_TIME_STEP.as_micros());
             let most = MAX_TIME_STEP.as_micros();
-            if step > most && state.format >= Format::V3 && state.has_delays() {
+            if step > most && state.format.bounds_time_steps() && state.has_delays() {
                 most
             } else {
                 step
@@ -310,7 +310,7 @@ impl Proposals {
         self.linger = None;
         let mut value = Vec::with_capacity(self.queue.next_size() + 64);
         value.number(self.last);
-        let is_audited = self.format.max(state.format) >= Format::V1;
+        let is_audited = self.format.max(state.format).has_audits();
         if is_audited {
             Audit::write_expected(log, &mut value);
         }

@@ -862,7 +862,7 @@ impl Replica {
     pub(crate) fn reported_size(&self, scope: Scope<'_>, format: Format) -> u64 {
         self.state
             .usage(scope)
-            .filter(|_| format >= Format::V4)
+            .filter(|_| format.reports_quota_usage())
             .map_or(self.size, |usage| usage.used as u64)
     }
 }

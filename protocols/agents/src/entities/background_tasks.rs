@@ -15,7 +15,6 @@ use super::traces::{read_lineage, write_lineage};
 use super::{Bug, Entities};
 use crate::agent::{Address, Turn};
 use crate::codec::{Read, Write};
-use crate::format::Format;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -290,7 +289,7 @@ impl Entities {
     pub(super) fn resume_background_task(&mut self, turn: &Turn<'_>, function: &str, number: u64) {
         let encoded = self.copy_background_task(function, number);
         let mut task = BackgroundTask::decode(&encoded);
-        if turn.format >= Format::V4 && self.injected_bug != Some(Bug::RetryJumpsQueue) {
+        if turn.format.has_fair_retries() && self.injected_bug != Some(Bug::RetryJumpsQueue) {
             task.place = Some(self.next_number());
         }
         self.records.put(

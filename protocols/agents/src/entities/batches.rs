@@ -96,7 +96,7 @@ impl Entities {
         ];
         let deleted = self
             .last_deleted_event(key)
-            .filter(|_| format >= Format::V4);
+            .filter(|_| format.has_deletions_in_basis());
         entity
             .into_iter()
             .chain(deleted)

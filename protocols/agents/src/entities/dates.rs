@@ -10,7 +10,6 @@ use super::timers::due_at_a_time;
 use super::timers::{MINUTE, Timer};
 use super::{Bug, Entities};
 use crate::agent::Turn;
-use crate::format::Format;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -147,7 +146,7 @@ impl Entities {
         let mark = stuck_mark(key, plan.name);
         if plan.next.is_some() {
             self.records.remove(&mark);
-        } else if turn.format >= Format::V4 {
+        } else if turn.format.marks_stuck_schedules() {
             self.records.put(&mark, &record);
         }
     }

@@ -11,7 +11,6 @@ use super::request_record::{History, PendingRequest};
 use super::{Bug, Entities};
 use crate::agent::Turn;
 use crate::codec::{Read, Write};
-use crate::format::Format;
 use crate::keys::ENTITY_BUCKETS;
 use crate::types::Store;
 use alloc::format;
@@ -127,7 +126,7 @@ impl Entities {
         work: Work<'_>,
         error: Outcome<'_>,
     ) {
-        if turn.format < Format::V3 {
+        if !turn.format.has_dead_letters() {
             return;
         }
         if self.injected_bug == Some(Bug::DropsDeadLetter)

@@ -8,7 +8,6 @@ use super::timers::{Timer, timer_deadline};
 use super::traces::passed_on;
 use super::{Bug, Entities};
 use crate::agent::Turn;
-use crate::format::Format;
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::vec::Vec;
@@ -157,7 +156,7 @@ impl Entities {
                 Effect::Return(_) | Effect::State(_) | Effect::Put { .. }
             )
         });
-        if turn.format >= Format::V3 && !begins_no_work {
+        if turn.format.has_call_details() && !begins_no_work {
             trace = passed_on(call.id, lineage.trace, effects);
             lineage.trace = &trace;
         }
@@ -165,8 +164,8 @@ impl Entities {
             lineage.caller = "";
         }
         for (index, effect) in effects.iter().enumerate() {
-            let is_unnamed =
-                turn.format >= Format::V4 && effects[..index].ends_with(&[Effect::Cancel(UNNAMED)]);
+            let is_unnamed = turn.format.has_unnamed_effects()
+                && effects[..index].ends_with(&[Effect::Cancel(UNNAMED)]);
             self.free_name(turn, key, effect, is_unnamed);
             match *effect {
                 Effect::Return(result) => self.answer(turn, &call.caller, result),
@@ -356,7 +355,7 @@ impl Entities {
             call.caller.write(&mut caller);
             self.records
                 .put(&Kind::Deferred.with(key, call.id), &caller);
-        } else if turn.format >= Format::V3 {
+        } else if turn.format.has_dead_letters() {
             // Nobody misses a reply to these, so a handler may never send one, and must not fail.
             if self.records.count(Kind::Unheard.key(key)) >= MAX_PENDING {
                 self.records.pop_first(&Kind::Unheard.key(key));

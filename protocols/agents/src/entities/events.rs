@@ -17,7 +17,6 @@ use super::{Bug, Entities};
 use crate::agent::{Address, Origin, Turn};
 use crate::codec::{Read, Write};
 use crate::epoch::event_base;
-use crate::format::Format;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -62,7 +61,7 @@ struct Stream {
     trimmed: u64,
     last: u64,
     bytes: usize,
-    /// Whether the entity's first event is retained. Never true before [`Format::V3`].
+    /// Whether the entity's first event is retained. Never true before format 3.
     is_whole: bool,
 }
 
@@ -108,10 +107,10 @@ impl Entities {
             trimmed: floor,
             last: floor,
             bytes: 0,
-            is_whole: turn.format >= Format::V3,
+            is_whole: turn.format.tracks_first_event(),
         });
         let before = stream.last;
-        if turn.format >= Format::V3
+        if turn.format.has_fixed_event_expiry()
             && let Some(expiry) = self.records.deadline(&Kind::Stream.key(key))
         {
             // The stream goes on, but the events of the deleted entity must still go.
@@ -324,7 +323,7 @@ impl Entities {
     /// are removed.
     pub(super) fn close_stream(&mut self, turn: &Turn<'_>, key: &str) {
         let record = Kind::Stream.key(key);
-        if turn.format >= Format::V3 && self.records.deadline(&record).is_some() {
+        if turn.format.has_fixed_event_expiry() && self.records.deadline(&record).is_some() {
             return;
         }
         if let Some(stream) = self.stream(key) {

@@ -13,7 +13,6 @@ use super::records::Kind;
 use super::timers::MINUTE;
 use crate::agent::Turn;
 use crate::codec::{Read, Write};
-use crate::format::Format;
 use crate::types::Store;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
@@ -63,7 +62,7 @@ impl Entities {
         part: Part<'_>,
     ) -> Result<Imported, Failure> {
         // Servers log this once they all support it, which may be just before the shard switches.
-        if turn.format < Format::V5 {
+        if !turn.format.has_imports() {
             let reason = "the shard has yet to switch to the format that has imports";
             return Err(Failure::new(Code::Unavailable, reason));
         }

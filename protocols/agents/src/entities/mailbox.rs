@@ -10,7 +10,6 @@ use super::traces::{self, read_lineage, write_lineage};
 use super::{Bug, Entities};
 use crate::agent::{Address, Turn};
 use crate::codec::{Read, Write, to_text};
-use crate::format::Format;
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -116,7 +115,7 @@ pub(super) fn read_invocation<'a>(from: &mut &'a [u8]) -> Option<Invocation<'a>>
     })
 }
 
-/// What only some calls have, and none before [`Format::V3`].
+/// What only some calls have, and none before format 3.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Details<'a> {
     pub(super) lineage: Lineage<'a>,
@@ -311,7 +310,7 @@ impl Entities {
         caller: Caller<'_>,
         mut details: Details<'_>,
     ) -> u64 {
-        if turn.format < Format::V3 {
+        if !turn.format.has_call_details() {
             details = Details::default();
         } else if !traces::is_valid(details.lineage.trace) {
             details.lineage.trace = "";

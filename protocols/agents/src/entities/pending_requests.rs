@@ -22,7 +22,6 @@ use super::timers::{HOUR, MINUTE, coarse_deadline, due_time};
 use super::{Bug, Entities};
 use crate::agent::Turn;
 use crate::codec::Read;
-use crate::format::Format;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -282,7 +281,7 @@ impl Entities {
             (_, Target::BackgroundTask { id, .. }) => {
                 request.send(turn, &record, request.request(id, Action::Cancel));
                 request.history.is_cancelled = true;
-                if turn.format >= Format::V4 && request.callback.is_some() {
+                if turn.format.tracks_stopping_tasks() && request.callback.is_some() {
                     request.name = name;
                     let count = self.count_stopping(key, name) + 1;
                     self.records

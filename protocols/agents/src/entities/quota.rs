@@ -12,7 +12,6 @@ use super::sizes::{OVERHEAD, size_of_call, size_of_text};
 use super::{Bug, Entities};
 use crate::agent::Turn;
 use crate::bounds::Backpressure;
-use crate::format::Format;
 use crate::keys::ENTITY_BUCKETS;
 use crate::types::Store;
 use alloc::format;
@@ -82,7 +81,7 @@ impl Entities {
             reserve = 0;
         }
         let has_reserve =
-            || turn.format >= Format::V3 && self.records.counter(Counter::Reserve) < reserve;
+            || turn.format.has_quota_reserve() && self.records.counter(Counter::Reserve) < reserve;
         let calls = self.mailbox_len(key);
         let reason = if self.is_full(turn) && !has_reserve() {
             no_room(turn.used_by_others + self.used(), quota)

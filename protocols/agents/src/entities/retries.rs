@@ -13,7 +13,6 @@ use super::timers::{HOUR, coarse_deadline};
 use super::{Bug, Entities};
 use crate::agent::{Address, Turn};
 use crate::codec::{Read, Write};
-use crate::format::Format;
 use crate::keys::{hash, mix};
 use crate::types::Store;
 use alloc::format;
@@ -103,7 +102,7 @@ fn fingerprint(key: &str, invocation: Invocation<'_>, hash_arguments: fn(&str) -
     )
 }
 
-/// Returns the fingerprint of a numbered call from [`Format::V4`] on. Its record is kept under its
+/// Returns the fingerprint of a numbered call from format 4 on. Its record is kept under its
 /// client, so only this tells an erasure whose result it is. It has 16 bits of ones, 32 of the key's
 /// hash, and 16 of the plain fingerprint.
 fn with_key(fingerprint: u64, key: &str) -> u64 {
@@ -137,7 +136,7 @@ impl Entities {
         let known_oldest = self.records.read(&Kind::Client.key(client), Read::number);
         if matches!(call.id, CallId::Idempotent(_))
             && known_oldest.is_none()
-            && turn.format >= Format::V3
+            && turn.format.has_idempotency_records()
         {
             let record = self.idempotent_record(client);
             let fingerprint = fingerprint(key, invocation, hash_json);
@@ -152,7 +151,7 @@ impl Entities {
             return Err(Failure::new(Code::Expired, reason));
         }
         // The results that this drops may be what the reserve lacks.
-        if known_oldest.is_some() && turn.format >= Format::V3 && self.is_full(turn) {
+        if known_oldest.is_some() && turn.format.has_quota_reserve() && self.is_full(turn) {
             self.remember_client(turn, client, oldest);
         }
         let record = Kind::Result.numbered(client, number);
@@ -191,7 +190,9 @@ impl Entities {
     ) -> Result<bool, Failure> {
         let known = self.records.read(record, Kept::read);
         let stored = match call.id {
-            CallId::Numbered { .. } if turn.format >= Format::V4 => with_key(fingerprint, key),
+            CallId::Numbered { .. } if turn.format.has_keyed_fingerprints() => {
+                with_key(fingerprint, key)
+            }
             CallId::Numbered { .. } | CallId::Idempotent(_) => fingerprint,
         };
         let mut kept = match known.filter(|_| self.injected_bug != Some(Bug::ForgetsRetries)) {
@@ -267,7 +268,7 @@ impl Entities {
     fn remember_client(&mut self, turn: &Turn<'_>, client: &str, oldest: u64) {
         let mut value = Vec::new();
         value.number(oldest);
-        let retention = if turn.format >= Format::V3 {
+        let retention = if turn.format.has_configurable_retention() {
             retention(turn).clamp(MIN_RETENTION, MAX_RETENTION)
         } else {
             MAX_RETENTION
@@ -364,7 +365,7 @@ impl Entities {
         for waiter in kept.waiters.drain(..) {
             turn.answer(&waiter, &*result);
         }
-        kept.uses_reserve = turn.format >= Format::V3
+        kept.uses_reserve = turn.format.has_quota_reserve()
             && self.is_full(turn)
             && self.has_reserve_for(record, Store::quota(turn.attributes));
         if kept.uses_reserve {

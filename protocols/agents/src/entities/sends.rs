@@ -12,7 +12,6 @@ use super::records::{Kind, number_of, owner_of, text};
 use super::timers::{HOUR, coarse_deadline};
 use crate::agent::{Turn, is_error};
 use crate::codec::Read;
-use crate::format::Format;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -61,7 +60,7 @@ impl Entities {
             Some(callback) => {
                 self.await_reply(turn, key, route, Receiver::Agent, callback, lineage)
             }
-            None if turn.format >= Format::V3 => OnReply::Unheard { key, message },
+            None if turn.format.has_dead_letters() => OnReply::Unheard { key, message },
             None => OnReply::Ignore,
         };
         turn.send(&Port { route, on_reply }.to_string(), message);
@@ -83,7 +82,7 @@ impl Entities {
             receipt: None,
             lineage,
         };
-        if turn.format >= Format::V3 {
+        if turn.format.tracks_awaited_replies() {
             let number = self.next_number();
             callback.receipt = Some(Receipt {
                 number,

@@ -42,7 +42,7 @@ pub(super) fn send_task(
         .map(|call| trace_of(call.id, call.lineage.trace))
         .collect();
     let mut task = batch;
-    if format >= Format::V3 {
+    if format.has_call_details() {
         for (call, trace) in once(&mut task.first).chain(&mut task.further).zip(&traces) {
             call.lineage.trace = trace;
         }

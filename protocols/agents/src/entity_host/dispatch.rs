@@ -13,7 +13,6 @@ use super::supervisors::{Run, Supervisors, Work};
 use super::waiting::{Place, Waiting};
 use crate::agent::BucketAddress;
 use crate::event::Cx;
-use crate::format::Format;
 use crate::keys::GroupId;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -164,7 +163,8 @@ impl Dispatcher {
         {
             return true;
         }
-        let further = if state.format >= Format::V3 && declarations.is_free_of_io(&agent.name) {
+        let further = if state.format.has_call_batches() && declarations.is_free_of_io(&agent.name)
+        {
             self.sizes.further(shard, address, key)
         } else {
             Vec::new()

@@ -16,7 +16,6 @@ use super::supervisors::{Run, Supervisors, Work};
 use crate::agent::BucketAddress;
 use crate::codec::to_text;
 use crate::event::Cx;
-use crate::format::Format;
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
@@ -104,7 +103,7 @@ impl EarlyRuns {
         let can_run = self.runs.len() < MAX_RUNS
             && !self.runs.contains_key(&entity)
             && !self.arriving.contains_key(&entity)
-            && shard.state.format >= Format::V3
+            && shard.state.format.has_early_runs()
             && replica.takes_results()
             && !server.is_stopping()
             && shard.entities.is_idle(key)

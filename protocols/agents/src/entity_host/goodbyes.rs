@@ -5,7 +5,6 @@
 use super::server::Server;
 use crate::agent::BucketAddress;
 use crate::event::Cx;
-use crate::format::Format;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
 use chatroom_entity_protocol::Command;
@@ -39,7 +38,7 @@ impl Visits {
         for (id, buckets) in self.0.remove(&client).unwrap_or_default() {
             let command = Command::Forget { client: &id }.to_string();
             for address in buckets {
-                if server.format() >= Format::V3
+                if server.format().has_client_goodbyes()
                     && server.directory().agent(address.agent).is_some()
                 {
                     server.submit(cx, client, address, command.as_bytes());

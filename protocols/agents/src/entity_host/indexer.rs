@@ -12,7 +12,6 @@ use super::supervisors::Supervisors;
 use crate::agent::BucketAddress;
 use crate::entities::Definition;
 use crate::event::Cx;
-use crate::format::Format;
 use crate::keys::{GroupId, entity_buckets};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
@@ -85,7 +84,7 @@ impl Indexer {
         group: usize,
     ) -> Option<Vec<(BucketAddress, String)>> {
         let state = &server.replica(group)?.state;
-        if state.format < Format::V3 {
+        if !state.format.has_indexes() {
             return None;
         }
         let agent = server.directory().agent_of(group);
@@ -95,7 +94,7 @@ impl Indexer {
         let description = |field: &str| {
             declarations
                 .description(&agent.name, field)
-                .filter(|_| state.format >= Format::V4)
+                .filter(|_| state.format.has_index_descriptions())
         };
         let before = self.undeclared.remove(&id).unwrap_or_default();
         let undeclared = self.undeclared.entry(id).or_default();

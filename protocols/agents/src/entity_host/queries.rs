@@ -27,7 +27,6 @@ use crate::codec::to_text;
 use crate::entities::Entities;
 use crate::entities::traces::trace_of;
 use crate::event::Cx;
-use crate::format::Format;
 use crate::query::{Observation, Query, QueryResult};
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -74,7 +73,7 @@ impl Queries {
         let name = &server.directory().agents[request.agent].name;
         let mut candidates = declarations.with_query(name, call.invocation.handler);
         candidates.any(|client| supervisors.takes_queries(client, name))
-            && server.format() >= Format::V3
+            && server.format().has_entity_queries()
             && !server.is_stopping()
     }
 
@@ -101,7 +100,7 @@ impl Queries {
             number: batch,
             entity_type: Arc::clone(&server.directory().agents[request.agent].name),
             // Supervisors let the clients take turns, which they tell by the part before the dash.
-            id: if server.format() >= Format::V4 {
+            id: if server.format().has_fair_queries() {
                 to_text(format_args!(
                     "q{}.{}-{batch}",
                     server.id(),

@@ -4,7 +4,6 @@
 //! would wait behind its sync. So while a leader has only such calls to propose, they *linger* in its
 //! queue. They keep their order, and nobody has been told that they are accepted.
 
-use crate::format::Format;
 use crate::message::Entry;
 use crate::state::State;
 use alloc::string::String;
@@ -36,7 +35,7 @@ impl Linger {
 
     /// Adds the calls of an encoded entry. Returns `None` if any of it should be proposed at once.
     pub(super) fn with(mut self, state: &State, mut entry: &[u8]) -> Option<Self> {
-        if state.format < Format::V4 {
+        if !state.format.has_lingering_proposals() {
             return None;
         }
         let Entry::Message(mut message) = Entry::read(&mut entry)? else {

@@ -2,7 +2,6 @@
 
 use super::ReplicaEnv;
 use crate::epoch::{epoch_from, id_at, succeeding, tagged};
-use crate::format::Format;
 use crate::keys::mix;
 
 /// Incarnations below this (the year 2006) are counters, not times.
@@ -22,7 +21,10 @@ pub(super) fn new_epoch(env: &ReplicaEnv<'_>) -> u64 {
     } else {
         tagged(mix(unique, uptime))
     };
-    if env.format >= Format::V3 && env.scope.agent.kind.is_entity() && may_replace_state(env) {
+    if env.format.has_successor_epochs()
+        && env.scope.agent.kind.is_entity()
+        && may_replace_state(env)
+    {
         succeeding(epoch)
     } else {
         epoch

@@ -6,7 +6,6 @@
 use super::send_window::MAX_REPLY;
 use super::{Outputs, Replica, ReplicaEnv};
 use crate::envelope::{Content, Envelope};
-use crate::format::Format;
 use crate::message::Endpoint;
 use crate::query::{Query, QueryId, QueryResult, Response};
 use crate::state::Trials;
@@ -180,7 +179,7 @@ impl Replica {
     /// Entities' queries see the leader's clock, of which a crash loses what is not in the log. So
     /// that what has expired stays so, the log follows the clock while queries come.
     pub(super) fn log_time_for_queries(&mut self, env: ReplicaEnv<'_>) {
-        if env.format >= Format::V4 && self.leads() && env.scope.agent.kind.is_entity() {
+        if env.format.has_query_clock() && self.leads() && env.scope.agent.kind.is_entity() {
             self.proposals.refresh_time(env.now);
         }
     }
@@ -221,7 +220,7 @@ impl Replica {
             return self.decline_queries(env, outputs);
         }
         self.wake_watches(now);
-        if env.format >= Format::V4
+        if env.format.has_watch_progress()
             && let Some((revision, watchers)) = self.queries.watches.take_progress(now)
         {
             for watcher in watchers {
@@ -368,7 +367,7 @@ impl Replica {
                 deployed,
             } => self.state.find(env.scope, &request, &after, deployed),
             Query::Entity { bucket, command } if self.state.holds(env.scope, bucket) => {
-                let leader_time = if env.format >= Format::V4 {
+                let leader_time = if env.format.has_query_clock() {
                     self.queries.leader_time
                 } else {
                     0

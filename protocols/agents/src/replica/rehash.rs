@@ -11,7 +11,6 @@
 
 use super::{Outputs, Replica, ReplicaEnv};
 use crate::envelope::{Content, Envelope};
-use crate::format::Format;
 use crate::keys::BUCKETS;
 use crate::message::{AgentMessage, Endpoint, Entry, Probe};
 use crate::state::{Rehash, bucket_address};
@@ -62,7 +61,7 @@ impl Replica {
     /// Returns whether to drop a message because a key migration is running or about to start. Its
     /// sender will retransmit it.
     pub(super) fn defers(&self, env: ReplicaEnv<'_>, message: &AgentMessage<'_>) -> bool {
-        let is_imminent = env.format >= Format::V1
+        let is_imminent = env.format.has_canonical_keys()
             && self.state.rehash == Rehash::Verbatim
             && self.state.has_begun()
             && env.scope.agent.is_sharded_store();

@@ -9,7 +9,6 @@
 
 use super::{Log, Outputs, Replica, ReplicaEnv, ToReplica, send};
 use crate::event::AgentsEvent;
-use crate::format::Format;
 use crate::message::RESEND_TIMEOUT;
 use crate::reasons::replay_refused;
 use crate::state::Stop;
@@ -143,7 +142,7 @@ impl Replica {
         }
         for peer in self
             .peers_up(env.scope.group)
-            .filter(|_| env.format >= Format::V1)
+            .filter(|_| env.format.has_replica_repair())
         {
             send(env, peer, &ToReplica::Resumed, outputs);
         }
@@ -163,7 +162,7 @@ impl Replica {
     /// Asks the leader for a snapshot, or else one running peer after the other. Called on every
     /// tick.
     pub(super) fn request_repair(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
-        let Some(mut repair) = self.repair.take_if(|_| env.format >= Format::V1) else {
+        let Some(mut repair) = self.repair.take_if(|_| env.format.has_replica_repair()) else {
             return;
         };
         if repair.announced_at.is_none() {
@@ -265,7 +264,7 @@ impl Replica {
             .announced_at
             .is_some_and(|at| env.now >= at + ANNOUNCEMENT_TIME);
         let is_unrepairable = is_announced && self.stops.peers.len() >= peers;
-        if env.format >= Format::V1 && peers > 0 && !is_unrepairable {
+        if env.format.has_replica_repair() && peers > 0 && !is_unrepairable {
             return None;
         }
         let name = &env.scope.agent.name;

@@ -8,7 +8,6 @@ use super::transfer::{Snapshot, Source, TransferLimits};
 use super::{Log, Outputs, Replica, ReplicaEnv, ToStore, encode};
 use crate::codec::Write;
 use crate::consensus_codec::members;
-use crate::format::Format;
 use crate::journal::CHUNK_SIZE;
 use crate::state::{Garbage, SNAPSHOT_PANICKED, State, Stop};
 use alloc::vec::Vec;
@@ -40,7 +39,7 @@ pub(super) struct Snapshots {
 impl ReplicaEnv<'_> {
     /// Returns whether all servers can read a snapshot that is a stream.
     pub(super) fn streams(&self) -> bool {
-        self.format >= Format::V2
+        self.format.has_streamed_snapshots()
     }
 
     /// Returns how many bytes of a stream answer one request. A snapshot that fits into one answer

@@ -103,7 +103,7 @@ fn env(directory: &Directory, group: usize, now: Instant, format: Format) -> Rep
         incarnation: 1_800_000_000_000_000_000,
         now,
         format,
-        replicas_are_current: format >= Format::V1,
+        replicas_are_current: format.has_current_replicas(),
         observes: false,
         generation: 0,
         kept: 1 << 18,

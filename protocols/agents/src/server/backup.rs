@@ -20,7 +20,6 @@ use super::peers::Peers;
 use crate::agent::echo;
 use crate::directory::Directory;
 use crate::event::Cx;
-use crate::format::Format;
 use crate::frame::Item;
 use crate::gateway::Gateway;
 use crate::keys::GroupId;
@@ -227,7 +226,7 @@ impl Backups {
         let round = &mut self.round;
         let progress = match (&mut *work, request) {
             (None, Request::Backup { is_alone: false } | Request::Begin { .. })
-                if server.groups.format < Format::V2 =>
+                if !server.groups.format.has_backups() =>
             {
                 let why =
                     "not every server supports backups yet: start all servers with this release";

@@ -99,7 +99,8 @@ impl Balancer {
             let offered = before[own] - counts[own];
             let voters = group.voters.iter().map(|id| *id as usize);
             let lighter = voters.filter(|peer| {
-                counts[*peer] + 2 <= counts[own] && cx.version_of(*peer as u32) >= Format::V2 as u32
+                counts[*peer] + 2 <= counts[own]
+                    && Format::supported_by(cx.version_of(*peer as u32)).has_leader_balancing()
             });
             if lighter.clone().next().is_some() {
                 self.schedule(now);

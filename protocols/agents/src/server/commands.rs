@@ -5,7 +5,6 @@ use super::operator::{MAX_TABLE, Order, Planner, TYPED_STEPS};
 use super::progress::show;
 use super::{Agents, COUNT_LINES, Command};
 use crate::event::{AgentsEvent, Cx};
-use crate::format::Format;
 use crate::reasons::UNKNOWN_AGENT;
 use crate::reply::Reply;
 use crate::request::{Request, is_backup_command};
@@ -135,7 +134,7 @@ impl Agents {
         let agent = self.groups.directory.find(name);
         if agent.is_none() {
             let is_empty = self.groups.directory.table.wanted().next().is_none();
-            let why = if is_empty && self.groups.format >= Format::V4 {
+            let why = if is_empty && self.groups.format.reports_empty_grid() {
                 "the grid has no agents or entity types yet"
             } else {
                 "the agent that was chosen last does not exist"

@@ -207,7 +207,7 @@ impl Denials {
 /// Returns whether the grid can have agents that this server does not know.
 fn may_be_stale(cx: &Cx<'_>, groups: &Groups) -> bool {
     // The replay of an earlier release's recording must deny at once, as that release did.
-    cx.own_version() >= Format::V3 as u32
+    Format::supported_by(cx.own_version()).verifies_denials()
         && !groups.setup.is_ephemeral
         && groups.directory.register.is_some()
 }

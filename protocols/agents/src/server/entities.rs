@@ -109,7 +109,7 @@ impl Server for Clients<'_> {
 
 /// Tells a peer the groups of entities whose calls this server can run.
 pub(super) fn send_runnable(cx: &mut Cx<'_>, peers: &mut Peers, peer: u32, groups: &[GroupId]) {
-    if peers[peer].is_up && peers.version_of(cx, peer) >= Format::V2 as u32 {
+    if peers[peer].is_up && peers.format_of(cx, peer).has_entities() {
         peers.push(cx, peer, &Item::Runnable(groups.into()));
     }
 }

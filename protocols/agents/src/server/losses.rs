@@ -16,7 +16,6 @@ use super::groups::Groups;
 use super::peers::Peers;
 use crate::agent::BucketAddress;
 use crate::event::{AgentsEvent, Cx};
-use crate::format::Format;
 use crate::frame::{Hello, Item};
 use crate::keys::GroupId;
 use crate::message::Endpoint;
@@ -123,7 +122,7 @@ impl Losses {
         is_stranded: bool,
     ) {
         // The item is neither stored nor passed on, so only its receiver must support it.
-        if peers[peer].is_up && peers.version_of(cx, peer) >= Format::V1 as u32 {
+        if peers[peer].is_up && peers.format_of(cx, peer).has_loss_recovery() {
             let version = groups.directory.table.version;
             peers.push(
                 cx,

@@ -10,7 +10,6 @@ use super::peers::{Peer, Peers};
 use super::progress::unfinished;
 use crate::composition::{Composition, REMOVED};
 use crate::event::{AgentsEvent, Cx};
-use crate::format::Format;
 
 use crate::table::{Table, servers};
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -106,7 +105,7 @@ impl Membership {
 
     /// Returns whether the metadata agent should have other voters, and all of them are running.
     fn can_improve_table_voters(&self, groups: &Groups, peers: &Peers) -> bool {
-        groups.format >= Format::V2
+        groups.format.has_elastic_membership()
             && self
                 .better_table_voters
                 .as_ref()
@@ -140,7 +139,7 @@ impl Membership {
         started: Instant,
         now: Instant,
     ) -> Option<Table> {
-        if groups.format < Format::V2 || groups.directory.table.is_settled() {
+        if !groups.format.has_elastic_membership() || groups.directory.table.is_settled() {
             return None;
         }
         let is_absent = |peer: &Peer| {
@@ -180,7 +179,7 @@ pub(super) fn check_servers(
         }
     }
     // An earlier release may compute the next stage, and would place the replicas differently.
-    if groups.format < Format::V2
+    if !groups.format.has_elastic_membership()
         && (next.servers().count() < next.zones.len()
             || next.wanted().any(|spec| next.shared_zone(spec).is_some()))
     {

@@ -11,8 +11,6 @@ use super::peers::Peers;
 use super::progress::MAX_NAMED;
 use crate::composition::{AgentSpec, Composition};
 
-use crate::format::Format;
-
 use crate::spec_text::{escape, unescape};
 use crate::table::Table;
 
@@ -240,7 +238,7 @@ impl Planner<'_> {
                     "{name} can't be reset: expected an agent that has lost its state, with all its servers up"
                 ));
             }
-            if self.groups.format == Format::V0 {
+            if !self.groups.format.has_loss_recovery() {
                 return Err(format!(
                     "{name} can't be reset until all servers run this release"
                 ));

@@ -14,7 +14,6 @@ use super::setup::Setup;
 use crate::backlog::Backlog;
 use crate::directory::Directory;
 use crate::event::Cx;
-use crate::format::Format;
 use crate::frame::{Hello, Item, Space};
 use crate::keys::GroupId;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -148,7 +147,7 @@ impl Peers {
                 && sent.free.abs_diff(space.free) <= sent.free / 16
         };
         for peer in self.ids() {
-            if self[peer].hello.is_none() || self.version_of(cx, peer) < Format::V5 as u32 {
+            if self[peer].hello.is_none() || !self.format_of(cx, peer).reports_disk_space() {
                 continue;
             }
             self.reviews_space_at

@@ -6,7 +6,6 @@ use super::membership::Membership;
 use super::peers::Peers;
 use super::usage::{describe_usage, usage_gauges};
 use crate::entity_host::{self, EntityHost};
-use crate::format::Format;
 use crate::replica::Unready;
 use crate::state::Scope;
 use alloc::collections::BTreeSet;
@@ -48,7 +47,7 @@ impl Report<'_> {
     fn unsupervised_type(&self) -> Option<&str> {
         // A type that the deployed code lacks is missing on all servers at once, and they still
         // serve the other types.
-        if self.groups.format >= Format::V4 && self.entities.has_own_supervisor() {
+        if self.groups.format.tolerates_undeployed_types() && self.entities.has_own_supervisor() {
             return None;
         }
         let mut agents = self

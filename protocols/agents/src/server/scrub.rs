@@ -17,7 +17,6 @@ use super::peers::Peers;
 use super::setup::{Setup, TICK};
 use super::storage::Storage;
 use crate::event::Cx;
-use crate::format::Format;
 use crate::frame::Item;
 use crate::gateway::Gateway;
 use crate::keys::{GroupId, mix};
@@ -193,7 +192,7 @@ impl Scrubber {
             self.done = self.requested;
             return;
         }
-        if groups.format < Format::V4 || groups.is_stopping {
+        if !groups.format.has_scrubbing() || groups.is_stopping {
             self.due_at = None;
             self.ticks_at = None;
             return;

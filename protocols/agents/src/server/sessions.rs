@@ -6,7 +6,6 @@ use super::entities::send_runnable;
 use super::peers::Arrival;
 use super::versions::report_done;
 use crate::event::{AgentsEvent, Cx};
-use crate::format::Format;
 use crate::frame::{Hello, Item, Packet};
 use alloc::vec::Vec;
 
@@ -104,7 +103,7 @@ impl Agents {
 
     fn announce_file(&mut self, cx: &mut Cx<'_>, peer: u32) {
         // The item is neither stored nor passed on, so only its receiver must support it.
-        if self.peers.version_of(cx, peer) >= Format::V2 as u32 {
+        if self.peers.format_of(cx, peer).has_elastic_membership() {
             self.peers.push(cx, peer, &Item::Listed(cx.servers()));
         }
     }

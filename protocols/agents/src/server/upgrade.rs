@@ -65,7 +65,7 @@ impl Agents {
     }
 
     pub(super) fn announce_format(&mut self, cx: &mut Cx<'_>, peer: u32) {
-        if self.groups.format > Format::V0 {
+        if self.groups.format.is_recorded() {
             self.peers.push(cx, peer, &Item::Format(self.groups.format));
         }
     }

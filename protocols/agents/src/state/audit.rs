@@ -81,7 +81,7 @@ impl Audit {
         format: Format,
     ) -> Option<&'a [u8]> {
         let Some(mut entries) = rest.strip_prefix(&[EXPECTED_LOG]) else {
-            return (format == Format::V0).then_some(rest);
+            return (!format.has_audits()).then_some(rest);
         };
         if entries.checksum()? != self.log {
             self.skipped += 1;
@@ -153,7 +153,7 @@ impl State {
     /// Starts to hold outputs back until the leader confirms their checksum. This applies to
     /// user-defined agents from format 1 on, if the value can be replayed.
     pub(super) fn open_batch(&self, scope: Scope<'_>, effects: &mut Effects) {
-        if effects.is_replayable && self.format >= Format::V1 && !self.kind(scope).is_built_in {
+        if effects.is_replayable && self.format.has_audits() && !self.kind(scope).is_built_in {
             effects.batch.get_or_insert_default();
         }
     }

@@ -37,7 +37,7 @@ impl State {
             writer.frame.number((*id).into());
             bucket.write(&mut writer);
         }
-        if self.format > Format::V0 {
+        if self.format.is_recorded() {
             self.format.write(&mut writer.frame);
             self.audit.write(&mut writer.frame);
             self.rehash.write(&mut writer.frame);
@@ -46,7 +46,7 @@ impl State {
                 .list(&self.bounds, |out, bounds| bounds.write(out));
             self.mailboxes.write(&mut writer.frame);
         }
-        if self.format >= Format::V2 {
+        if self.format.has_sessions() {
             self.sessions.write(&mut writer.frame);
             writer
                 .frame
@@ -95,7 +95,7 @@ impl State {
             state.bounds = from.list(Bounds::read)?.pop();
             state.mailboxes = Mailboxes::read(from)?;
         }
-        if state.format >= Format::V2 {
+        if state.format.has_sessions() {
             state.sessions = Sessions::read(from)?;
             state.restoration = from.list(Restoration::read)?.pop();
         }

@@ -6,7 +6,6 @@ use super::{Bucket, Scope, State};
 use crate::agent::BucketAddress;
 use crate::entities::quota::MESSAGE_LIMIT;
 use crate::entities::{Entities, RETENTION};
-use crate::format::Format;
 use crate::message::{AgentMessage, Endpoint, OutboxEntry};
 use crate::settings::Settings;
 use crate::types::Store;
@@ -75,7 +74,7 @@ impl State {
         let buckets: Vec<_> = buckets
             .filter(|bucket| self.entities(*bucket).is_some())
             .collect();
-        if self.format >= Format::V3
+        if self.format.has_configurable_retention()
             && self.settings.attributes.get(RETENTION) != before.attributes.get(RETENTION)
         {
             for &bucket in &buckets {
@@ -157,7 +156,7 @@ impl State {
     /// limits. Holding off all work instead would refuse the results that drain the shard.
     pub(crate) fn limits_each_result(&self) -> bool {
         let any = self.buckets.values().next();
-        self.format >= Format::V3
+        self.format.drains_full_shards()
             && any.is_some_and(|bucket| bucket.agent_as::<Entities>().is_some())
     }
 
@@ -166,6 +165,7 @@ impl State {
         let drains = |entities: &Entities| entities.is_drained_by(message.port, message.body);
         scope.agent.kind.is_entity()
             && self.used() / MESSAGE_LIMIT > Store::quota(&self.settings.attributes)
-            && !(self.format >= Format::V3 && self.entities(message.bucket).is_some_and(drains))
+            && !(self.format.drains_full_shards()
+                && self.entities(message.bucket).is_some_and(drains))
     }
 }

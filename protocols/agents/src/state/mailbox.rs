@@ -14,7 +14,6 @@ use super::{Effects, Scope, State, Stop};
 use crate::agent::{Address, Origin, Turn};
 use crate::bounds::{Backpressure, Bounds};
 use crate::codec::{Read, Write};
-use crate::format::Format;
 use crate::message::{AgentMessage, Endpoint, Entry};
 use crate::request::Request;
 use alloc::collections::{BTreeMap, VecDeque};
@@ -314,7 +313,7 @@ impl State {
             && (self.pressure() >= Backpressure::Clients || self.is_restoring())
         {
             self.refuse(scope, message.bucket, &message.sender, effects);
-        } else if self.format >= Format::V2
+        } else if self.format.has_sessions()
             && !message.from.is_agent()
             && let Some(request) = Request::read(message.body)
         {

@@ -11,7 +11,6 @@ use crate::agent::{Address, Origin, Output, Turn};
 use crate::agent_type::{AnyAgent, Outcome};
 use crate::entities::{Entities, search};
 use crate::epoch::first_id;
-use crate::format::Format;
 use crate::keys::entity_buckets;
 use crate::query::{Observation, QueryResult, ReadReply};
 use crate::types::Store;
@@ -88,7 +87,7 @@ fn only_reply(outputs: Vec<Output>, sender: &Address) -> Option<Vec<u8>> {
 impl State {
     pub(crate) fn takes_queries(&self) -> bool {
         self.has_begun()
-            && self.format >= Format::V2
+            && self.format.has_queries()
             && !self.rehash.is_migrating()
             && !self.is_restoring()
     }

@@ -25,7 +25,6 @@ use super::turn::Source;
 use super::{Bucket, Effects, Scope, State, Stop, bucket_address};
 use crate::agent::Address;
 use crate::codec::{Read, Write};
-use crate::format::Format;
 use crate::keys::{BUCKETS, bucket_of};
 use crate::message::{AgentMessage, Endpoint, OutboxEntry};
 use crate::types::{Respelled, Store};
@@ -161,7 +160,7 @@ impl State {
     /// Starts the key migration if the group has just become a sharded store in format 1. A new
     /// group, for which `had_begun` is false, has no keys to migrate.
     pub(super) fn begin_rehash(&mut self, scope: Scope<'_>, had_begun: bool) {
-        let is_canonical = self.format >= Format::V1
+        let is_canonical = self.format.has_canonical_keys()
             && self.has_begun()
             && scope.agent.is_sharded
             && self.kind(scope).is_store();

@@ -15,7 +15,6 @@ use crate::backup_format::{Record, Section};
 use crate::codec::{Read, Write};
 use crate::entities::Entities;
 use crate::epoch::{epoch_from, first_id, succeeding};
-use crate::format::Format;
 use crate::message::{Action, Step};
 use crate::types::Store;
 use alloc::format;
@@ -137,7 +136,7 @@ impl State {
             return self.used() > 0;
         }
         // Subscribers reconnect by themselves, and their polls must not prevent a restore.
-        if kind.is_entity() && self.format >= Format::V3 {
+        if kind.is_entity() && self.format.restores_despite_polls() {
             let mut buckets = self.buckets.values().filter_map(Bucket::agent_as);
             return buckets.any(Entities::has_had_calls);
         }

@@ -72,7 +72,7 @@ impl State {
         effects: &mut Effects,
     ) -> Result<(), Stop> {
         let unfinished_erasure = if scope.agent.kind.is_entity()
-            && self.format >= Format::V4
+            && self.format.has_admin_commands()
             && is_client(source.sender)
             && let Some(AdminCommand::Erase { key }) = AdminCommand::parse(message)
         {
@@ -209,7 +209,7 @@ impl State {
                 held.unwrap_or(&mut effects.answers)
                     .push((incarnation, request, reply));
             }
-        } else if is_one_way && self.format >= Format::V1 {
+        } else if is_one_way && self.format.has_one_way_receipts() {
             let outgoing = OutboxEntry::OneWay {
                 incarnation,
                 request,
@@ -406,7 +406,7 @@ impl State {
             } else {
                 let error = unroutable(route, body);
                 effects.warn(&error);
-                if self.format >= Format::V1 {
+                if self.format.reports_errors_to_agents() {
                     let own = Address::new(Origin::Agent(bucket_address(scope, id), route.into()));
                     self.answer(id, &own, Some(error.into()), effects);
                 }

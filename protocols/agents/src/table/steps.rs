@@ -66,7 +66,7 @@ impl Step {
             estimate,
             note,
         } = self;
-        let note = if format >= Format::V5 { *note } else { "" };
+        let note = if format.has_step_notes() { *note } else { "" };
         if !is_typed {
             return format!("\t{action}{estimate}{note}");
         }

@@ -5,7 +5,6 @@
 //! logs.
 
 use crate::agent::{Agent, Key, Output, Turn};
-use crate::format::Format;
 use crate::keys::bucket_of;
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -82,7 +81,7 @@ impl<S: StateMachine + Send + Sync + fmt::Debug + 'static> Agent for Machine<S> 
         self.set_first_id(turn);
         // A read may run on one replica only, so it must not switch the state machine to a later
         // version of its rules.
-        if turn.format >= Format::V2
+        if turn.format.has_extended_store()
             && self.0.rules_version() < S::LATEST_RULES.min(1)
             && Self::changes(message)
         {
@@ -186,12 +185,12 @@ impl Store {
         &mut self.0.0
     }
 
-    /// Returns a request's bucket from [`Format::V2`] on, or `None` if it may concern several.
+    /// Returns a request's bucket from format 2 on, or `None` if it may concern several.
     pub(crate) fn bucket(message: &[u8]) -> Option<u16> {
         KeyValue::only_key(unframe(message).0).map(|key| canonical_bucket(&key))
     }
 
-    /// Answers a query as [`Format::V2`] does. Returns `None` for any other request.
+    /// Answers a query as format 2 does. Returns `None` for any other request.
     pub(crate) fn query(&self, message: &[u8]) -> Option<Vec<u8>> {
         let (request, is_framed) = unframe(message);
         KeyValue::is_query(request).then(|| self.key_value().query(request, is_framed))
@@ -302,7 +301,7 @@ impl Agent for Store {
     const ATTRIBUTES: &'static [&'static str] = &[Self::QUOTA];
 
     fn handle(&mut self, turn: &mut Turn<'_>, message: &[u8]) {
-        if turn.format < Format::V2 {
+        if !turn.format.has_extended_store() {
             return self.0.handle(turn, message);
         }
         self.0.set_first_id(turn);

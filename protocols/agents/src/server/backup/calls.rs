@@ -9,7 +9,6 @@ use super::requests::Failure;
 use crate::codec::{Read, Write};
 use crate::directory::Directory;
 use crate::event::Cx;
-use crate::format::Format;
 use crate::frame::Item;
 use crate::keys::GroupId;
 use crate::message::Step;
@@ -294,5 +293,5 @@ fn group_name(directory: &Directory, id: GroupId) -> String {
 
 pub(super) fn can_call(cx: &Cx<'_>, groups: &Groups, peers: &Peers, server: u32) -> bool {
     server == groups.setup.id
-        || peers[server].hello.is_some() && peers.version_of(cx, server) >= Format::V2 as u32
+        || peers[server].hello.is_some() && peers.format_of(cx, server).has_backups()
 }

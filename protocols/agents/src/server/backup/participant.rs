@@ -8,7 +8,6 @@ use super::calls::{Call, Declined, Outcome};
 use crate::backup_format::MAX_PART;
 use crate::directory::Directory;
 use crate::event::Cx;
-use crate::format::Format;
 use crate::keys::GroupId;
 use crate::message::{Action, RESTORING, Step};
 use crate::proposals::Pause;
@@ -67,7 +66,7 @@ impl Capture {
             return Err(Declined::Refused(RESTORING.into()));
         }
         if state.rehash.is_migrating()
-            || state.format == Format::V0 && scope.agent.is_sharded_store()
+            || !state.format.has_canonical_keys() && scope.agent.is_sharded_store()
         {
             return Err(Declined::Refused(
                 "it has yet to migrate the keys of an earlier release".into(),
@@ -259,7 +258,8 @@ fn led_group(groups: &Groups, id: GroupId, version: u64) -> Result<(usize, &Stat
     let group = groups.directory.find_group(id).ok_or(Declined::NotNow)?;
     let replica = groups.replicas[group].as_ref().filter(|replica| {
         replica.is_active_leader()
-            && replica.state.format >= groups.format.max(Format::V2)
+            && replica.state.format >= groups.format
+            && replica.state.format.has_backups()
             && replica.state.assignment.version <= version
             && groups.directory.table.version == version
     });

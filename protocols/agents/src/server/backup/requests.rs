@@ -62,7 +62,7 @@ impl Request {
             (b"backup", None, _) => Self::Backup { is_alone: false },
             (b"backup", Some(b"alone"), None) => Self::Backup { is_alone: true },
             (b"backup", Some(b"more"), None) => Self::More,
-            (b"backup", Some(b"saved"), Some(dates)) if format >= Format::V4 => {
+            (b"backup", Some(b"saved"), Some(dates)) if format.tracks_saved_backups() => {
                 Self::Saved(Saved::parse(dates)?)
             }
             (b"restore", Some(b"shards"), Some(name)) => Self::Shards {

@@ -89,7 +89,7 @@ impl Restore {
                 bucket,
             })
         });
-        let is_current = groups.format >= Format::V3;
+        let is_current = groups.format.has_restore_modes();
         let for_entities = manifest.agents.iter().filter_map(|saved| saved.needs).max();
         let has_new_entities = for_entities.is_some();
         if let Some(needed) = for_entities.or(manifest.overwrites.then_some(Format::V3))
@@ -340,7 +340,7 @@ impl Restore {
         if !self.missing.is_empty() {
             return Err(damaged());
         }
-        let may_wait = groups.format >= Format::V3 && !self.mode.is_isolated;
+        let may_wait = groups.format.has_restore_modes() && !self.mode.is_isolated;
         let agents = self.manifest.agents.iter();
         let missing = agents.filter(|saved| may_wait && saved.is_missing());
         let missing: BTreeSet<_> = missing.map(|saved| saved.id).collect();

@@ -16,7 +16,6 @@ use super::Clients;
 use crate::agent::BucketAddress;
 use crate::envelope::{Content, Envelope};
 use crate::event::{AgentsEvent, Cx, Observed};
-use crate::format::Format;
 use crate::gateway::reads::ReadKind;
 use crate::gateway::{Availability, LEADER_TIMEOUT_FACTOR};
 use crate::keys::GroupId;
@@ -52,7 +51,7 @@ impl Clients<'_> {
     ) -> bool {
         let agent = &self.groups.directory.agents[agent];
         // A trace consists of logged messages, so reads are logged while somebody follows one.
-        let bypasses = self.groups.format >= Format::V2
+        let bypasses = self.groups.format.has_queries()
             && !cx.has_subscribers()
             && agent.kind.is_read(&agent.name, message);
         if bypasses {

@@ -7,7 +7,6 @@
 use super::Clients;
 use crate::agent::BucketAddress;
 use crate::event::Cx;
-use crate::format::Format;
 use crate::request::Request;
 use chatroom_machine::Conn;
 
@@ -22,7 +21,7 @@ impl Clients<'_> {
         (agent, address): (usize, BucketAddress),
         request: &Request<'_>,
     ) -> Option<BucketAddress> {
-        if self.groups.format == Format::V0
+        if !self.groups.format.has_canonical_keys()
             && let Some(buckets) = self.groups.directory.agents[agent].respelled(&request.message)
         {
             // The grid may adopt format 1 before the request arrives, and then forwards it to the

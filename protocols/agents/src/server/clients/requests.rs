@@ -7,7 +7,6 @@ use super::Clients;
 use crate::agent::{BucketAddress, Key};
 use crate::bounds::Backpressure;
 use crate::event::{AgentsEvent, Cx};
-use crate::format::Format;
 use crate::message::Endpoint;
 use crate::reply::Style;
 use crate::request::{Header, Request, is_session_command, is_store_backup};
@@ -55,7 +54,7 @@ impl Clients<'_> {
         let mut request = Request::parse(input, is_store).map_err(invalid)?;
         let command = request.message.clone();
         let in_session = request.header != Header::None;
-        let is_escaped = is_framed && is_store && self.groups.format < Format::V2;
+        let is_escaped = is_framed && is_store && !self.groups.format.has_binary_messages();
         if is_framed && is_store {
             let mut message = Vec::with_capacity(command.len() + framing::SPARE);
             message.push(FRAMED);
@@ -110,7 +109,7 @@ impl Clients<'_> {
             let why = format!("a message of {length} bytes: expected at most {most}");
             return Err((ErrorCode::TooLong, why));
         }
-        if self.groups.format < Format::V2 && str::from_utf8(message).is_err() {
+        if !self.groups.format.has_binary_messages() && str::from_utf8(message).is_err() {
             let why = "not every server supports messages other than UTF-8 yet";
             return Err((ErrorCode::Rejected, why.into()));
         }
@@ -231,7 +230,7 @@ impl Clients<'_> {
         // Before format 2, a sharded store routes only the commands for which `key` returns a
         // single key.
         if let Some(message) = message
-            && self.groups.format < Format::V2
+            && !self.groups.format.has_extended_store()
             && spec.is_sharded_store()
             && (spec.kind.key)(message) == Key::All
         {
@@ -258,7 +257,7 @@ impl Clients<'_> {
 
     /// Refuses sessions until all servers can apply them.
     fn check_format(&self, header: Header) -> Result<(), Refusal> {
-        if header == Header::None || self.groups.format >= Format::V2 {
+        if header == Header::None || self.groups.format.has_sessions() {
             return Ok(());
         }
         // A server that has just started may be the only one that does not know the format yet.

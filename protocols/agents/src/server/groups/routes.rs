@@ -160,7 +160,7 @@ impl Groups {
     /// retransmitted, so its client would otherwise wait for a timeout.
     fn decline_if_query(&mut self, cx: &Cx<'_>, envelope: &Envelope) {
         // The replay of an earlier release's recording must drop it, as that release did.
-        if cx.own_version() >= Format::V3 as u32
+        if Format::supported_by(cx.own_version()).declines_unroutable_queries()
             && let Endpoint::Group(group) = envelope.to
             && let Content::Query { id, ref query } = envelope.content
         {

@@ -82,6 +82,11 @@ impl Peers {
             .unwrap_or_else(|| cx.version_of(peer))
     }
 
+    /// Returns the latest format that both this server and `peer` support.
+    pub(crate) fn format_of(&self, cx: &Cx<'_>, peer: u32) -> Format {
+        Format::supported_by(self.version_of(cx, peer))
+    }
+
     /// Notes a new link, and returns whether a session begins with it.
     pub(crate) fn link_up(&mut self, cx: &mut Cx<'_>, peer: u32) -> bool {
         self.tunnels.linked.insert(peer);
@@ -109,7 +114,7 @@ impl Peers {
     fn supports_tunnels(&self, cx: &Cx<'_>, peer: u32) -> bool {
         let session = self.get(peer);
         session.is_some_and(|session| session.hello.is_some())
-            && self.version_of(cx, peer) >= Format::V3 as u32
+            && self.format_of(cx, peer).has_tunnels()
     }
 
     fn hops_to(&self, peer: u32) -> u32 {

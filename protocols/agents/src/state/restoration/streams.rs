@@ -6,7 +6,6 @@
 
 use crate::agent::{Address, BucketAddress, Origin};
 use crate::entities::Entities;
-use crate::format::Format;
 use crate::keys::mix;
 use crate::message::{Endpoint, Mode, Position, Step};
 use crate::state::{Bucket, Packed, Scope, State, bucket_address};
@@ -139,7 +138,7 @@ impl State {
     /// Makes restored entities fail the callbacks that wait for a reply on a stream which is left
     /// out.
     pub(super) fn fail_cut_callbacks(&self, scope: Scope<'_>, mode: Mode, packed: &mut Packed) {
-        if !mode.is_isolated || self.format < Format::V3 {
+        if !mode.is_isolated || !self.format.tracks_awaited_replies() {
             return;
         }
         let Some(entities) = packed.bucket.agent_as::<Entities>() else {

@@ -7,7 +7,6 @@
 
 use crate::agent::BucketAddress;
 use crate::event::Cx;
-use crate::format::Format;
 use crate::gateway::reads::{ReadKind, ShardedScan};
 use crate::keys::{BUCKETS, GroupId};
 use crate::message::Endpoint;
@@ -29,7 +28,7 @@ impl Clients<'_> {
         message: &[u8],
     ) -> bool {
         let entry = &self.groups.directory.table.agents[agent];
-        if self.groups.format >= Format::V2
+        if self.groups.format.has_queries()
             && let Some(scan) = self.groups.directory.sharded_scan(agent, message)
         {
             let scan = ShardedScan {

@@ -4,7 +4,6 @@
 
 use crate::agent::BucketAddress;
 use crate::event::Cx;
-use crate::format::Format;
 use crate::gateway::reads::ReadKind;
 use crate::message::Endpoint;
 use crate::query::{Query, QueryResult};
@@ -41,7 +40,7 @@ impl Clients<'_> {
     ) -> bool {
         let (request, _) = unframe(message);
         if !(request.starts_with(b"watch ") || request.starts_with(b"wait "))
-            || self.groups.format < Format::V2
+            || !self.groups.format.has_queries()
             || !self.groups.directory.agents[agent].kind.is_store()
         {
             return false;
@@ -161,7 +160,7 @@ impl Clients<'_> {
         }
         watch.after = revision;
         if subscription.is_some()
-            && self.groups.format >= Format::V4
+            && self.groups.format.has_watch_progress()
             && !cx.is_backpressured(client)
         {
             let page = Reply::text(format!("changes {revision} 0"));
