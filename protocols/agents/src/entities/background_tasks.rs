@@ -289,7 +289,7 @@ impl Entities {
     pub(super) fn resume_background_task(&mut self, turn: &Turn<'_>, function: &str, number: u64) {
         let encoded = self.copy_background_task(function, number);
         let mut task = BackgroundTask::decode(&encoded);
-        if turn.format.has_fair_retries() && self.injected_bug != Some(Bug::RetryJumpsQueue) {
+        if turn.format.has_fair_retries() && !self.injects(Bug::RetryJumpsQueue) {
             task.place = Some(self.next_number());
         }
         self.records.put(
@@ -317,7 +317,7 @@ impl Entities {
         let limit = self
             .records
             .read(&limit_key(function), Read::small::<usize>);
-        let excess = usize::from(self.injected_bug == Some(Bug::ExceedsConcurrency));
+        let excess = usize::from(self.injects(Bug::ExceedsConcurrency));
         while self.records.count(Kind::Slot.key(function)) < limit.unwrap_or(0) + excess
             && let Some((queued, task)) = self.records.pop_first(&Kind::Queued.key(function))
         {
@@ -416,7 +416,7 @@ impl Entities {
             self.records
                 .remove(&Kind::Stuck.numbered(function, slot.task));
         }
-        let millis = if self.injected_bug == Some(Bug::LeaseNotAwaited) {
+        let millis = if self.injects(Bug::LeaseNotAwaited) {
             2_000
         } else {
             LEASE.as_millis() as u64

@@ -54,7 +54,7 @@ impl Entities {
         key: &str,
         runs: impl Iterator<Item = CallEffects<'a>>,
     ) {
-        let ignores_ids = self.injected_bug == Some(Bug::BatchIgnoresCallIds);
+        let ignores_ids = self.injects(Bug::BatchIgnoresCallIds);
         for run in runs {
             let is_next = |call: Call<'_>| (call.id == run.id || ignores_ids) && may_follow(&call);
             // The limits depend on the earlier calls' effects, so no server could check them before.
@@ -87,7 +87,7 @@ impl Entities {
         let basis = call
             .iter()
             .fold(epoch, |sum, text| mix(sum, hash(text.as_bytes())));
-        if self.injected_bug == Some(Bug::EarlyResultOnStaleState) {
+        if self.injects(Bug::EarlyResultOnStaleState) {
             return basis;
         }
         let entity = [

@@ -176,7 +176,7 @@ impl Entities {
 
     /// Returns the key of the record of the first timer that is due `today`.
     pub(crate) fn first_due(&self, mut today: u64) -> Option<&[u8]> {
-        if self.injected_bug == Some(Bug::DateEarly) {
+        if self.injects(Bug::DateEarly) {
             today = today.saturating_add(2_000);
         }
         let first = self.records.first(&[Kind::Date as u8])?;

@@ -129,7 +129,7 @@ impl Entities {
         if !turn.format.has_dead_letters() {
             return;
         }
-        if self.injected_bug == Some(Bug::DropsDeadLetter)
+        if self.injects(Bug::DropsDeadLetter)
             && matches!(&work, Work::Call(call) if matches!(call.caller, Caller::Timer { .. }))
         {
             return;

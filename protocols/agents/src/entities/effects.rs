@@ -68,7 +68,7 @@ impl Entities {
             self.answer(turn, &call.caller, result);
         } else {
             if let Caller::Timer { record } = call.caller
-                && self.injected_bug == Some(Bug::FailureEndsSchedule)
+                && self.injects(Bug::FailureEndsSchedule)
             {
                 self.cancel_timer(record);
             }
@@ -160,7 +160,7 @@ impl Entities {
             trace = passed_on(call.id, lineage.trace, effects);
             lineage.trace = &trace;
         }
-        if self.injected_bug == Some(Bug::CallerNotInherited) {
+        if self.injects(Bug::CallerNotInherited) {
             lineage.caller = "";
         }
         for (index, effect) in effects.iter().enumerate() {

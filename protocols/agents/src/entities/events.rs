@@ -161,7 +161,7 @@ impl Entities {
         if !(stream.trimmed..stream.last).contains(&last) {
             return None;
         }
-        if self.injected_bug == Some(Bug::SkipsEvent) && last + 1 < stream.last {
+        if self.injects(Bug::SkipsEvent) && last + 1 < stream.last {
             last += 1;
         }
         let mut records = self
@@ -208,7 +208,7 @@ impl Entities {
             .map_or((0, 0), |kept| (kept.trimmed, kept.last));
         let deleted = self
             .last_deleted_event(key)
-            .filter(|_| self.injected_bug != Some(Bug::HistorySurvives));
+            .filter(|_| !self.injects(Bug::HistorySurvives));
         let after = after.saturating_sub(base).max(deleted.unwrap_or(0));
         let first = after.clamp(trimmed, last) + 1;
         let events = self.records.numbered(Kind::Event, key, first..=last);
@@ -279,7 +279,7 @@ impl Entities {
         after: u64,
         history: &str,
     ) -> Result<(), Failure> {
-        if history.is_empty() || self.injected_bug == Some(Bug::SkipsFirstEvent) {
+        if history.is_empty() || self.injects(Bug::SkipsFirstEvent) {
             return Ok(());
         }
         let (epoch, since) = history.split_once('.').unwrap_or((history, ""));

@@ -212,7 +212,7 @@ impl Entities {
             let old = entries(&indexes, key, self.state(key));
             let new = entries(&indexes, key, state);
             for entry in old.iter().filter(|entry| !new.contains(entry)) {
-                if self.injected_bug != Some(Bug::StaleIndexEntry) {
+                if !self.injects(Bug::StaleIndexEntry) {
                     self.records.remove(&entry.record);
                 }
             }
@@ -284,7 +284,7 @@ impl Entities {
             work += work_for(state);
             entries.push(index.entry(owner_of(pair.key), &index.sort_key_in(state)));
         }
-        if self.injected_bug == Some(Bug::BackfillMissesKey) {
+        if self.injects(Bug::BackfillMissesKey) {
             entries.pop();
         }
         for entry in entries {

@@ -71,20 +71,28 @@ pub(super) enum Bug {
 }
 
 impl Entities {
+    /// Returns whether a test has injected `bug`. In a server-only build this is always false, so
+    /// the compiler removes the faulty branches.
+    #[inline]
+    pub(super) fn injects(&self, bug: Bug) -> bool {
+        cfg!(any(feature = "_simulation", not(feature = "_server-only")))
+            && self.injected_bug == Some(bug)
+    }
+
     pub(crate) fn injects_stale_queries(&self) -> bool {
-        self.injected_bug == Some(Bug::StaleQuery)
+        self.injects(Bug::StaleQuery)
     }
 
     pub(crate) fn injects_failover_on_retry(&self) -> bool {
-        self.injected_bug == Some(Bug::RetryStopsQueries)
+        self.injects(Bug::RetryStopsQueries)
     }
 
     pub(crate) fn injects_late_reads(&self) -> bool {
-        self.injected_bug == Some(Bug::QueryReadsLater)
+        self.injects(Bug::QueryReadsLater)
     }
 
     pub(super) fn inject_lost_mailboxes(&mut self) {
-        if self.injected_bug == Some(Bug::SnapshotLosesMailboxes) {
+        if self.injects(Bug::SnapshotLosesMailboxes) {
             for kind in [Kind::Call, Kind::Head, Kind::Stuck, Kind::Ready] {
                 self.records.remove_all(&[kind as u8]);
             }

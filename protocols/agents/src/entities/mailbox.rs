@@ -424,8 +424,7 @@ impl Entities {
     pub(super) fn holds_ticket(&self, turn: &Turn<'_>, key: &str, ticket: Ticket) -> bool {
         ticket.epoch == turn.epoch
             && self.head(key).is_some_and(|head| {
-                head.ticket == NonZeroU64::new(ticket.number)
-                    || self.injected_bug == Some(Bug::StaleResult)
+                head.ticket == NonZeroU64::new(ticket.number) || self.injects(Bug::StaleResult)
             })
     }
 

@@ -145,7 +145,7 @@ impl Entities {
 
     pub(super) fn clear_map(&mut self, turn: &Turn<'_>, key: &str, name: &str) {
         if let Some(map) = self.map(key, name)
-            && self.injected_bug != Some(Bug::MapSurvives)
+            && !self.injects(Bug::MapSurvives)
         {
             self.records.remove(&Kind::Map.with(key, name));
             self.discard(turn, &map.record(""));

@@ -164,7 +164,7 @@ impl Entities {
         let key = owner_of(record);
         if request.callback.is_some()
             && self.count_stopping(key, request.held_name()) > 0
-            && self.injected_bug != Some(Bug::ResultOvertakesCancel)
+            && !self.injects(Bug::ResultOvertakesCancel)
         {
             return self.hold_result(record, request, result);
         }
@@ -288,7 +288,7 @@ impl Entities {
                         .put_number(&Kind::Stopping.with(key, name), count);
                 }
                 self.records.replace(&record, &request.encode());
-                if self.injected_bug == Some(Bug::CallsBackTwice) {
+                if self.injects(Bug::CallsBackTwice) {
                     self.call_request_back(turn, &record, &request, cancelled(HAD_BEGUN));
                 }
             }
@@ -344,7 +344,7 @@ impl Entities {
         let mut call = Call::decode(&encoded);
         let reason;
         if let Caller::Callback { result } = &mut call.caller
-            && self.injected_bug != Some(Bug::CancelMissesResult)
+            && !self.injects(Bug::CancelMissesResult)
         {
             reason = had_ended(*result);
             *result = Outcome::Error(Code::Cancelled, &reason);
@@ -374,7 +374,7 @@ impl Entities {
                     &request,
                     Outcome::Error(Code::Timeout, &reason),
                 );
-                if self.injected_bug == Some(Bug::LateReplyDelivered) {
+                if self.injects(Bug::LateReplyDelivered) {
                     request.name = "";
                     self.records.put(record, &request.encode());
                 }

@@ -77,7 +77,7 @@ impl Entities {
     pub(super) fn check_room(&self, turn: &Turn<'_>, key: &str) -> Result<(), Failure> {
         let quota = Store::quota(turn.attributes);
         let mut reserve = MIN_RESERVE.max(quota / usize::from(ENTITY_BUCKETS));
-        if self.injected_bug == Some(Bug::FullRefusesReads) {
+        if self.injects(Bug::FullRefusesReads) {
             reserve = 0;
         }
         let has_reserve =
@@ -151,7 +151,7 @@ impl Entities {
                 },
                 held_at: Backpressure::Clients,
             },
-            Caller::Timer { .. } if self.injected_bug == Some(Bug::TimersIgnoreQuota) => {
+            Caller::Timer { .. } if self.injects(Bug::TimersIgnoreQuota) => {
                 return None;
             }
             Caller::Timer { record } => Allowance {
@@ -247,7 +247,7 @@ impl Entities {
     /// a timer that holds one up. Without this priority inheritance, the calls behind a timer could
     /// take the room that it waits for.
     pub(crate) fn inherit_limits(&self, key: &str, growth: Growth) -> Option<Growth> {
-        if self.injected_bug == Some(Bug::TimerBlocksDrain) {
+        if self.injects(Bug::TimerBlocksDrain) {
             return None;
         }
         let mut callers = self

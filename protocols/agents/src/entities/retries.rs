@@ -195,7 +195,7 @@ impl Entities {
             }
             CallId::Numbered { .. } | CallId::Idempotent(_) => fingerprint,
         };
-        let mut kept = match known.filter(|_| self.injected_bug != Some(Bug::ForgetsRetries)) {
+        let mut kept = match known.filter(|_| !self.injects(Bug::ForgetsRetries)) {
             Some(kept) if [stored, fingerprint].contains(&kept.fingerprint) => kept,
             Some(_) => {
                 let reason = "the idempotency key was used for another call: expected the same handler and arguments";
@@ -355,10 +355,7 @@ impl Entities {
         let Some(mut kept) = self.records.read(record, Kept::read) else {
             return;
         };
-        if kept.is_submitted
-            && self.injected_bug == Some(Bug::SubmittedResultLost)
-            && kept.waiters.is_empty()
-        {
+        if kept.is_submitted && self.injects(Bug::SubmittedResultLost) && kept.waiters.is_empty() {
             return self.records.remove(record);
         }
         let result = result.encode();

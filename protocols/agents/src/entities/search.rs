@@ -466,7 +466,7 @@ impl Search<'_> {
     }
 
     fn inject_skipped_key(&self, page: &mut Page) {
-        let has_bug = |bucket: &Bucket<'_>| bucket.entities.injected_bug == Some(Bug::PageSkipsKey);
+        let has_bug = |bucket: &Bucket<'_>| bucket.entities.injects(Bug::PageSkipsKey);
         if self.buckets.first().is_some_and(has_bug)
             && !self.after.is_empty()
             && !page.rows.is_empty()

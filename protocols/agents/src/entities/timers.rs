@@ -178,7 +178,7 @@ impl Entities {
             self.remove_timer(record);
             self.records
                 .remove(&stuck_mark(owner_of(record), name_of(record)));
-            if self.injected_bug != Some(Bug::CancelMissesMailbox) {
+            if !self.injects(Bug::CancelMissesMailbox) {
                 self.records
                     .remove(&Kind::Call.numbered(owner_of(record), call));
             }
