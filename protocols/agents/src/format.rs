@@ -90,11 +90,11 @@ capabilities! {
         has_replica_repair,
         /// Servers report stranded replicas, and an agent that lost its state can be reset.
         has_loss_recovery,
-        /// Replicas can rely on their peers for what `ReplicaEnv::replicas_are_current` enables.
-        has_current_replicas,
+        /// Lock tokens, lease ids and revisions count from a number that the epoch encodes.
+        has_epoch_based_ids,
         /// An agent gets an error reply if its request is unroutable or the handler fails.
         reports_errors_to_agents,
-        /// An outbox has a separate kind of entry for a client's one-way message.
+        /// A server is told when an agent has handled a request without replying.
         has_one_way_receipts,
     }
     V2 {

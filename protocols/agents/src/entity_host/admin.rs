@@ -3,7 +3,6 @@
 use super::calls::EntityRequest;
 use super::{EntityHost, Server, UnknownType, Waiter, unknown_type};
 use crate::event::Cx;
-use crate::format::Format;
 use alloc::string::ToString;
 use chatroom_entity_protocol::admin::{AdminCommand, AdminRequest, ScrubProgress};
 use chatroom_entity_protocol::job::JOB_TYPE_PREFIX;
@@ -21,15 +20,15 @@ impl EntityHost {
         if let Some(reason) = cx.refusal(waiter.client, Role::Admin, request.word().as_bytes()) {
             return Err(Failure::new(Code::Forbidden, reason));
         }
-        let needed = if matches!(
+        let is_supported = if matches!(
             request,
             AdminRequest::Entity(_, AdminCommand::Import { .. })
         ) {
-            Format::V5
+            server.format().has_imports()
         } else {
-            Format::V4
+            server.format().has_admin_commands()
         };
-        if server.format() < needed || !server.runs_agents() {
+        if !is_supported || !server.runs_agents() {
             let reason = "the grid is starting, or not all of its servers support this request";
             return Err(Failure::new(Code::Unavailable, reason));
         }

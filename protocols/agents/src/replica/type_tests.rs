@@ -103,7 +103,7 @@ fn env(directory: &Directory, group: usize, now: Instant, format: Format) -> Rep
         incarnation: 1_800_000_000_000_000_000,
         now,
         format,
-        replicas_are_current: format.has_current_replicas(),
+        replicas_are_current: format.has_epoch_based_ids(),
         observes: false,
         generation: 0,
         kept: 1 << 18,

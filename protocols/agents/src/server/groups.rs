@@ -152,12 +152,12 @@ impl Groups {
         ReplicaEnv {
             // Without a disk or replicated cluster metadata, a group never moves, and needs all its
             // replicas to bootstrap. So only the releases of its own servers matter.
-            replicas_are_current: self.format.has_current_replicas()
+            replicas_are_current: self.format.has_epoch_based_ids()
                 || (self.setup.is_ephemeral
                     || !directory.agent_of(group).durable
                     || directory.register.is_none())
                     && directory.group(group).hosts().all(|host| {
-                        host == self.setup.id || peers.format_of(cx, host).has_current_replicas()
+                        host == self.setup.id || peers.format_of(cx, host).has_epoch_based_ids()
                     }),
             observes: trace::observes(cx),
             generation: self.replicas[group]
