@@ -34,7 +34,7 @@ impl Mesh {
         };
         let version = hello.map_or(0, |hello| hello.messages);
         let peer_limits = hello.and_then(|hello| hello.peer_limits);
-        // Release 01babe3 announces no limits. Nothing is known about a server that sends no
+        // An early 0.1.0 peer announces no limits. Nothing is known about a server that sends no
         // `hello`.
         let max_message =
             hello.map(|_| peer_limits.map_or(SAFE_TEXT, |peer_limits| peer_limits.max_message));
@@ -70,8 +70,8 @@ impl Mesh {
         })
     }
 
-    /// Returns a message size in bytes that every peer accepts, normally [`SAFE_TEXT`]. A peer of
-    /// release 01babe3 announces no limit and is assumed to be configured like this server, so this
+    /// Returns a message size in bytes that every peer accepts, normally [`SAFE_TEXT`]. An early
+    /// 0.1.0 peer announces no limit and is assumed to be configured like this server, so this
     /// server's limit applies then if it is lower.
     pub(crate) fn safe_message_size(&self) -> usize {
         let mut peers = self.peers.iter();
