@@ -1,4 +1,4 @@
-//! How many faults and requests a run had. A sweep that passes proves little if it injected few
+//! Counts of the faults and requests in a run. A sweep that passes proves little if it injected few
 //! faults, or if its requests never reached a server.
 
 use std::collections::BTreeMap;
@@ -45,7 +45,7 @@ pub struct Activity {
     faults: BTreeMap<&'static str, u64>,
     /// The number of requests that clients sent.
     pub sent: u64,
-    /// How many of those were answered.
+    /// The number of sent requests that were answered.
     pub answered: u64,
     /// The number of requests that never left their clients, for lack of a working connection.
     pub unsent: u64,

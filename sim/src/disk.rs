@@ -1,5 +1,5 @@
-//! A host's simulated disk: what a process sees in its files, and how much of it survives a power
-//! cut.
+//! A host's simulated disk: the file contents that a process sees, and which of them survive a
+//! power cut.
 
 use crate::random::Choice;
 use chatroom_machine::Duration;
@@ -17,19 +17,19 @@ const JITTER: u64 = 450;
 /// erases a spare file.
 const COMMIT_CALLS: u64 = 13;
 
-/// A simulated directory of files, shared by the engine and the incarnation (one run of a server)
-/// that uses it.
+/// A simulated directory of files, shared by the engine and the incarnation that uses it.
 ///
 /// It simulates the failures that POSIX allows:
 ///
-/// - After a power cut, any subset of the unsynced blocks survives. A file that unsynced writes
-///   extended has any length between the old and the new one, with zeros in place of lost blocks.
-/// - Of the unsynced creations, renames and removals, a prefix survives, independently of the
-///   files' contents. Removals within that prefix may be lost too.
+/// - After a power cut, any subset of the unsynced blocks survives. If unsynced writes extended a
+///   file, it may have any length between the old and the new one, with zeros in place of lost
+///   blocks.
+/// - A prefix of the unsynced creations, renames and removals survives, independently of the files'
+///   contents. Removals within that prefix may be lost too.
 /// - When a process dies, everything that it wrote remains, but it may die in the middle of a
 ///   write.
-/// - After a failed sync the bytes remain visible, but no later sync writes them; only a new write
-///   does (Rebello et al., "Can Applications Recover from fsync Failures?", ATC 2020).
+/// - After a failed sync the bytes remain visible, but later syncs do not persist them unless they
+///   are written again (Rebello et al., "Can Applications Recover from fsync Failures?", ATC 2020).
 #[derive(Clone, Debug, Default)]
 pub struct SimDisk(Rc<RefCell<Image>>);
 
@@ -257,7 +257,7 @@ impl SimDisk {
         image.names.clone_from(&image.durable);
     }
 
-    /// Returns how long a commit takes that begins now: 50 to 500 µs, and what a slow disk adds.
+    /// Returns the latency of a commit that begins now: 50 to 500 µs, plus any slow-disk delay.
     #[must_use]
     pub fn latency(&self) -> Duration {
         let mut image = self.0.borrow_mut();
@@ -265,12 +265,12 @@ impl SimDisk {
         Duration::from_micros(LATENCY + jitter) + image.slow
     }
 
-    /// Makes commits that begin from now on take longer by `by`.
+    /// Adds the delay `by` to every commit that begins from now on.
     pub fn set_slow(&self, by: Duration) {
         self.0.borrow_mut().slow = by;
     }
 
-    /// Makes commits that are in progress or begin from now on last until this is switched off.
+    /// Sets whether the disk hangs. While it does, neither current nor new commits complete.
     pub fn set_hanging(&self, on: bool) {
         self.0.borrow_mut().hangs = on;
     }
@@ -294,7 +294,7 @@ impl SimDisk {
         image.changes.clear();
     }
 
-    /// Copies all files as a process sees them, in place of any earlier copy.
+    /// Copies all files as a process sees them, replacing any earlier copy.
     pub fn copy(&self) {
         let image = &mut *self.0.borrow_mut();
         let files = image.names.iter();
@@ -326,19 +326,20 @@ impl SimDisk {
         image.durable.clone_from(&image.names);
     }
 
-    /// Makes writes fail in the middle, or succeed again.
+    /// Sets whether the disk is full. While it is, writes fail partway through.
     pub fn set_full(&self, full: bool) {
         self.0.borrow_mut().full = full;
     }
 
-    /// Gives the disk a capacity that leaves `bytes` free now, as if other files took the rest.
-    /// Servers are then told of the free space, and a write beyond it fails in the middle.
+    /// Limits the disk's capacity so that `bytes` are free now, as if other files occupied the
+    /// rest. Servers are then told how much space is free, and a write that needs more fails
+    /// partway through.
     pub fn set_free_space(&self, bytes: u64) {
         let mut image = self.0.borrow_mut();
         image.capacity = Some(image.used().saturating_add(bytes));
     }
 
-    /// Makes the next sync of a file fail, or cancels that.
+    /// Sets whether the next sync of a file fails.
     pub fn fail_sync(&self, fails: bool) {
         self.0.borrow_mut().sync_fails = fails;
     }
@@ -358,7 +359,7 @@ impl SimDisk {
         }
     }
 
-    /// Cuts a file off before a stored byte: byte `number`, modulo the number of stored bytes.
+    /// Truncates a file just before stored byte `number`, modulo the number of stored bytes.
     pub fn cut_file(&self, number: u64) {
         let image = &mut *self.0.borrow_mut();
         if let Some((name, end)) = image.locate(number, 1) {

@@ -1,8 +1,5 @@
-//! A violation, prepared for people to read: the shrunk plan, a timeline of its run, and the command
+//! A human-readable report of a violation: the shrunk plan, a timeline of its run, and the command
 //! that replays it.
-//!
-//! A *plan* lists the requests and faults of one simulated run. To *shrink* it is to remove what
-//! the violation does not need.
 
 mod causes;
 mod messages;
@@ -36,7 +33,7 @@ pub struct Failure {
     pub violation: Violation,
     /// The number of plans that were run while shrinking.
     pub runs: u64,
-    /// The timeline: faults, requests, replies and the protocol's events. Those that violate the
+    /// The timeline: faults, requests, replies and the protocol's events. Lines that violate the
     /// property begin with `>`. A long run is abridged.
     pub lines: Vec<String>,
     /// Where the plan was saved.
@@ -91,10 +88,10 @@ impl Failure {
         }
     }
 
-    /// Saves the plan in a folder, which is created if necessary.
+    /// Saves the plan in a directory, which is created if necessary.
     ///
     /// # Errors
-    /// An error of the file system.
+    /// A file system error.
     pub fn save(&mut self, folder: &Path) -> io::Result<()> {
         fs::create_dir_all(folder)?;
         let name = self.violation.property.replace('/', "-");

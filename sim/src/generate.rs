@@ -1,5 +1,5 @@
-//! Generates plans from a seed and a profile. A plan has a warm-up, a period of faults, the *heal*
-//! at which all faults end, and a quiet period in which the servers must recover.
+//! Generates plans from a seed and a profile. A plan has a warm-up, a period of faults, the heal,
+//! and a quiet period in which the servers must recover.
 //!
 //! Every protocol gets its faults from this generator. Its [`Commands`] supply the workload, and say
 //! which disk failures it claims to tolerate. The seed chooses one of four schedules:
@@ -9,13 +9,14 @@
 //! - *Absences*: long pauses and partitions come in rounds.
 //! - *Rollback*: one disk is restored from an old image, if [`Commands::notices_old_disks`].
 //!
-//! Before a [subject](crate::subject) checks a plan of the last three kinds, it makes a trial run, in
-//! which clients send requests steadily. In a storm, the trial run also aims further faults at state
-//! changes such as elections. These requests and faults become ordinary lines of the plan.
+//! Before a [subject](crate::subject) checks a plan with one of the last three schedules, it makes
+//! a *trial run*, in which clients send a steady stream of requests. In a storm, the trial run also
+//! injects extra faults that coincide with state changes such as elections. These requests and
+//! faults are then added to the plan as ordinary changes.
 //!
-//! There is no trial run if the caller has edited the plan's changes, and a trial run adds only kinds
-//! of faults that the plan already has. So the caller may filter out the faults that its protocol does
-//! not tolerate.
+//! You can safely filter out the faults that your protocol does not tolerate. The trial run is
+//! skipped if you have edited the plan's changes, and it only adds kinds of faults that the plan
+//! already contains.
 
 mod aim;
 mod data_loss;
@@ -52,21 +53,22 @@ pub const END: u64 = 4_500 * MS;
 
 /// A protocol's workload, and the failures that it claims to tolerate.
 ///
-/// Client 0 of a host connects whenever the host starts before the heal. From then on, it connects
-/// only after restarts in the `crash` and `stop` families, and not when the heal revives the host.
+/// Client 0 of a host connects whenever the host starts before the heal. From the heal onwards, the
+/// client connects only after restarts in the `crash` and `stop` families, and not when the heal
+/// revives the host.
 pub trait Commands {
     /// A label mixed into the seed, so that each workload gets different plans for the same seed.
     const NAME: &'static str;
     /// The listener that clients connect to.
     const LISTENER: ListenerId;
 
-    /// Returns `count` valid requests of the client `number`, each with its newline. The generator
-    /// sends some right before a crash. To keep the servers busy, it sends up to 600 more in one plan,
-    /// or as many as fit in 32 KiB.
+    /// Returns `count` valid requests for client `number`, each ending in a newline. The generator
+    /// sends some requests just before a crash. To keep the servers busy, it also sends up to 600
+    /// more per plan, limited to 32 KiB.
     ///
-    /// It is called hundreds of times for one plan, mostly with a `count` of 1, and not every result
-    /// is sent. Each call has its own `choice`, so draw from that any value that must be unique. A
-    /// mix of reads and writes finds the most bugs.
+    /// This method is called hundreds of times for one plan, mostly with a `count` of 1, and not
+    /// every result is sent. Each call has its own `choice`, from which you should draw any value
+    /// that must be unique. A mix of reads and writes finds the most bugs.
     fn burst(&self, number: u8, choice: Choice, count: u64) -> Vec<u8>;
 
     /// Returns how many clients of each host, numbered from 0, send requests steadily and reconnect
@@ -75,9 +77,9 @@ pub trait Commands {
         1
     }
 
-    /// Returns whether disks should also fill up, fail to sync, and hang under a server that keeps
-    /// running. Without this, a protocol still gets power cuts, slow disks, and hangs of up to 300 ms
-    /// that end in a crash.
+    /// Returns whether disks should also fill up, fail to sync, and hang while their server keeps
+    /// running. Without this, a protocol still gets power cuts, slow disks, and hangs of up to 300
+    /// ms that end in a crash.
     fn has_volumes(&self) -> bool {
         false
     }
@@ -88,7 +90,7 @@ pub trait Commands {
         false
     }
 
-    /// Returns whether the cluster survives damage to the files of one server in three or more.
+    /// Returns whether a cluster of three or more servers survives damage to one server's files.
     fn tolerates_damaged_files(&self) -> bool {
         false
     }
@@ -98,7 +100,7 @@ pub trait Commands {
         0
     }
 
-    /// Adds what an operator does after `host` has come back with an empty disk at the time `at`.
+    /// Adds the operator's actions after `host` has come back with an empty disk at the time `at`.
     fn add_replacement(&self, builder: &mut PlanBuilder<'_, Self>, host: Host, at: u64)
     where
         Self: Sized,
@@ -111,7 +113,7 @@ pub trait Commands {
         false
     }
 
-    /// Returns the command that makes a server end as if it were killed, if there is one.
+    /// Returns the command that makes a server exit as if it were killed, if there is one.
     fn crash(&self) -> Option<&'static [u8]> {
         None
     }
@@ -122,7 +124,7 @@ pub trait Commands {
         None
     }
 
-    /// Adds what the clients of `host` do until all faults end.
+    /// Adds the actions of the clients of `host` up to the heal.
     fn add_requests(&self, builder: &mut PlanBuilder<'_, Self>, host: Host)
     where
         Self: Sized;
@@ -156,8 +158,8 @@ pub struct PlanBuilder<'a, C> {
     commands: &'a C,
 }
 
-/// Generates the plan of a seed. `setup` may add to the plan, whose network and phases are set, and
-/// returns the commands.
+/// Generates the plan for a seed. `setup` is called once the plan's network settings and phases are
+/// set. It may add to the plan, and returns the workload.
 #[must_use]
 pub fn generate<C: Commands>(
     seed: u64,

@@ -1,18 +1,28 @@
 //! A deterministic simulator of networks, hosts and disks for sans-IO protocols.
 //!
 //! A [`Plan`](plan::Plan) lists what happens to a grid of hosts (starts, crashes, pauses, clock
-//! errors, cuts, delays, resets, slow readers) and what external clients send. The
-//! [`Engine`](engine::Engine) executes it with the machines of a [`World`](engine::World), and an
-//! [`Observer`](observer::Observer) checks every [`Event`](observer::Event). A run depends on
-//! nothing but its plan: it uses no clock, no threads and no entropy, only integers, and every
-//! choice that the plan leaves open is a hash of the seed and the purpose of the choice
-//! ([`random`]). A failing seed can therefore be replayed, [shrunk](shrink) and [drawn](trace); a
-//! [`sweep`] runs many seeds.
+//! errors, partitions, delays, resets, slow readers) and what external clients send. The
+//! [`Engine`](engine::Engine) executes the plan with the machines of a [`World`](engine::World),
+//! and an [`Observer`](observer::Observer) checks every [`Event`](observer::Event).
 //!
-//! Throughout this crate, a *machine* is a server's sans-IO state machine, and an *incarnation* is
-//! one process of a host, from its start to its exit. A *change* is one scheduled fault, repair or
-//! client action. The *heal* is the time at which all faults end. Items named `Judge` or `judge`
-//! are checkers, or run one.
+//! A run depends only on its plan. It uses integer arithmetic, and no real clock, threads or
+//! entropy. Every random choice that the plan leaves open is a hash of the seed and the purpose of
+//! the choice ([`random`]). A failing seed can therefore be replayed, [shrunk](shrink) and
+//! [drawn](trace). A [`sweep`] runs many seeds.
+//!
+//! This crate uses the following terms:
+//!
+//! - A *host* is a simulated computer, and a *link* is a simulated TCP connection.
+//! - An *incarnation* is one server process on a host, from its start to its exit.
+//! - A *machine* is a server's sans-IO state machine. The *world* creates a new one for each
+//!   incarnation, and the simulator acts as its *driver*, performing all of its I/O.
+//! - A *volume* is one of a machine's logs or snapshots on disk.
+//! - A *change* is one scheduled fault, repair or client action in a plan. A *note* is a key-value
+//!   setting in a plan. The *heal* is the time at which all faults end.
+//! - A *subject* is the system under test: a world, a plan generator and a checker. Items named
+//!   `Judge` or `judge` are checkers, or run one.
+//! - The *shrinker* minimises a failing plan, and the *explorer* is a model checker that tries all
+//!   orders of events.
 //!
 //! # Putting a protocol on the simulator
 //!
@@ -147,13 +157,16 @@
 //! # What the network does
 //!
 //! A link consists of two byte streams between two incarnations. A write is accepted as far as the
-//! buffer has room. It travels whole or in chunks, each with its own latency but in order, and may
-//! be read in different chunks. Kernels are simulated as far as other hosts can observe them: they
-//! complete handshakes for a paused host, retransmit what was lost in a cut, answer data for an
-//! unknown connection with a reset, and close the connections of a dead process. The driver follows
-//! the rules of [`Machine`](chatroom_machine::Machine): it drains after every call, and before a
-//! timeout that may suspect a peer it delivers all input that has arrived. It also checks the
-//! machine's side of the contract: see [`Engine`](engine::Engine).
+//! buffer has room. The data travels whole or in chunks. Each chunk has its own latency, but chunks
+//! arrive in order, and reads may split the data differently. Kernels are simulated as far as other
+//! hosts can observe them: they complete handshakes for a paused host, retransmit what was lost in
+//! a partition, answer data for an unknown connection with a reset, and close the connections of a
+//! dead process.
+//!
+//! The driver follows the rules of [`Machine`](chatroom_machine::Machine). It drains the machine's
+//! actions after every call. Before firing a timeout that could make the machine suspect a peer, it
+//! delivers all input that has arrived. The driver also checks the machine's side of the contract:
+//! see [`Engine`](engine::Engine).
 #![forbid(unsafe_code)]
 #![deny(missing_docs)]
 

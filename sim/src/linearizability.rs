@@ -48,13 +48,13 @@
 //! # Undecided histories
 //!
 //! The problem is NP-complete, so the search has a budget. The budget counts steps instead of time,
-//! which makes the verdict the same on every machine. A history that exceeds it is *undecided*: it
-//! neither passes nor fails, and is counted as [`UNDECIDED`].
+//! which makes the verdict the same on every computer. A history that exceeds the budget is
+//! *undecided*: it neither passes nor fails, and is counted as [`UNDECIDED`].
 //!
-//! Registers are the fast case, especially if every write has a unique value. The checker finds out
-//! which operations read and which overwrite by running the model. For models such as queues, the
-//! cost can double with each concurrent or unanswered operation. If many histories are undecided,
-//! use more keys or shorter bursts of requests.
+//! Registers are fast to check, especially if every write has a unique value. The checker runs the
+//! model to find out which operations are reads and which overwrite the state. For models such as
+//! queues, the cost can double with each concurrent or unanswered operation. If many histories are
+//! undecided, use more keys or shorter bursts of requests.
 
 mod history;
 mod observer;
@@ -76,9 +76,9 @@ pub const UNDECIDED: &str = "undecided: the search for a linearization exceeded 
 /// Model a single key instead of a whole store. A history is linearizable if the history of each
 /// key is (Herlihy and Wing 1990, theorem 1), and short histories are much faster to check.
 pub trait Model: Clone + Eq + Hash + Send + Sync {
-    /// What a client asks for.
+    /// An operation that a client requests.
     type Operation: Clone + Eq + Hash + Send + Sync;
-    /// What the client is told.
+    /// The result that the client receives.
     type Output: Clone + Eq + Hash + Send + Sync;
 
     /// Executes an operation. The result must depend only on the state and the operation.

@@ -1,5 +1,4 @@
-//! The names used in plans, events and traces: hosts, their incarnations (runs from start to exit),
-//! and external clients.
+//! The names used in plans, events and traces: hosts, their incarnations, and external clients.
 
 use std::fmt;
 

@@ -1,9 +1,4 @@
 //! The events of a run, and the observers that check them and may end the run.
-//!
-//! A *plan* lists the requests and faults of the run. A *host* is a simulated computer, and an
-//! *incarnation* is one run of its server process, from start to exit. Each incarnation has a new
-//! *machine*: the server's logic, for which the simulator acts as the *driver* that does all I/O. A
-//! *volume* is one of the machine's logs or snapshots on disk.
 
 use crate::engine::panics;
 use crate::names::{Client, Host, Incarnation, Peer};
@@ -16,8 +11,9 @@ use std::fmt;
 ///
 /// Observers compose: a pair of observers is an observer, and the first violation wins.
 pub trait Observer<M: Machine> {
-    /// Handles an event. An observer sees what a machine is told right before the machine does,
-    /// except that it sees an incoming connection once the machine has accepted or refused it.
+    /// Handles an event. An observer sees each input just before the machine does. The exception is
+    /// an incoming connection, which the observer sees after the machine has accepted or refused
+    /// it.
     ///
     /// # Errors
     /// A [`Violation`] ends the run.
@@ -80,14 +76,13 @@ pub struct Context<'a, M> {
 }
 
 impl<'a, M> Context<'a, M> {
-    /// Creates a context without machines, for an observer of something other than the engine's
-    /// runs.
+    /// Creates a context without machines, for observing events that do not come from the engine.
     #[must_use]
     pub const fn without_machines(now: Instant, step: u64) -> Self {
         Self::with_machines(now, step, &|_| None)
     }
 
-    /// Creates a context whose machines are parts of larger ones, for an observer of these parts.
+    /// Creates a context for observing machines that are components of larger machines.
     #[must_use]
     pub const fn with_machines(
         now: Instant,
@@ -141,7 +136,7 @@ impl Violation {
     /// Calls `check`, and returns a violation of `property` if it panics, as a failed `assert!` does.
     ///
     /// # Errors
-    /// The violation, whose text is the panic's message and place.
+    /// The violation, whose text is the panic's message and source location.
     pub fn unless_panics(
         property: &'static str,
         events: impl IntoIterator<Item = u64>,
@@ -181,7 +176,7 @@ pub enum Event<'a, N> {
         /// The host's incarnation.
         who: Incarnation,
     },
-    /// A host is resumed, and is about to be told what arrived in the meantime.
+    /// A host is resumed, and is about to receive the input that arrived in the meantime.
     Resumed {
         /// The host's incarnation.
         who: Incarnation,
@@ -217,8 +212,8 @@ pub enum Event<'a, N> {
         /// The connection's number.
         link: u64,
     },
-    /// One side of a connection is established: first the dialler's, then, once accepted, the
-    /// other.
+    /// One side of a connection is established. This is reported first for the dialler, and then
+    /// for the other side once it accepts.
     Opened {
         /// The incarnation of this side.
         who: Incarnation,
@@ -389,7 +384,7 @@ impl<'a, N> Event<'a, N> {
 /// An event between a machine and its disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DiskEvent<'a> {
-    /// The machine is told of a recovered record.
+    /// The machine receives a recovered record.
     Recovered {
         /// The volume.
         volume: VolumeId,
@@ -488,12 +483,11 @@ pub enum Ending {
 /// The cause of a lost connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
-    /// The other side's machine or client closed it, or will send no more.
+    /// The other side's machine or client closed the connection, or will send no more.
     Closed,
     /// The other side's incarnation ended.
     Ended(Ending),
-    /// The other side no longer knows the connection: it received bytes after its own end of it was
-    /// gone.
+    /// The other side received bytes for a connection that it had already discarded.
     Unknown,
     /// A fault in the plan broke the connection.
     Plan,

@@ -1,8 +1,9 @@
-//! Keyed random choices. Each is a hash of its purpose, so removing one changes no other.
+//! Keyed random choices. Each choice is a hash of its purpose, so removing one choice does not
+//! affect the others.
 
 /// A deterministic source of randomness: a node in the tree of choices that grows from one seed.
 /// Select a branch with [`on`](Choice::on) and [`at`](Choice::at), then draw. Different paths give
-/// independent values; the same path always gives the same value, on every machine and in every
+/// independent values; the same path always gives the same value, on every computer and in every
 /// build.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Choice(u64);
@@ -38,7 +39,7 @@ impl Choice {
             ^ 0xd6e8_feb8_6659_fd93))
     }
 
-    /// Returns the value drawn here: 64 uniformly distributed bits.
+    /// Returns this choice's value: 64 uniformly distributed bits.
     #[must_use]
     pub const fn bits(self) -> u64 {
         self.0
@@ -68,7 +69,7 @@ impl Choice {
         self.below(1000) < permille as u64
     }
 
-    /// Shuffles `items` into an order drawn here.
+    /// Shuffles `items` into an order determined by this choice.
     pub fn shuffle<T>(self, items: &mut [T]) {
         for end in (1..items.len()).rev() {
             let other = self.at(end as u64).below(end as u64 + 1);

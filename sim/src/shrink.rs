@@ -1,11 +1,10 @@
 //! Shrinking: reduces a failing plan to a small one that fails in the same way.
 //!
-//! A *plan* is the schedule of one simulated run, and a *change* is one fault, repair or client
-//! action in it. Any list of changes is a valid plan, and random choices are keyed by their
-//! purpose, so removing a change leaves those of unrelated links and hosts as they were. Therefore
-//! plain delta debugging works. It removes blocks of changes, of halving size down to single ones,
-//! and whole hosts; then it simplifies the network's settings, shortens the run and rounds the
-//! times. All of this is repeated until nothing helps.
+//! Plain delta debugging works here for two reasons. Any list of changes is a valid plan, and
+//! random choices are keyed by their purpose, so removing a change does not affect the choices for
+//! unrelated links and hosts. The shrinker removes blocks of changes, halving the block size down
+//! to a single change, and removes whole hosts. It then simplifies the network settings, shortens
+//! the run and rounds the times. It repeats these passes until none makes progress.
 
 use crate::names::{Client, Host};
 use crate::plan::{Change, Direction, Net, Plan};

@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Sometimes {
     cases: BTreeMap<&'static str, u64>,
-    /// The faults and requests, which the engine counts. They are not cases, so none is ever missing.
+    /// The engine's counts of faults and requests. These are not cases, so they are never reported
+    /// as missing.
     pub activity: Activity,
 }
 
@@ -22,8 +23,8 @@ impl Sometimes {
         }
     }
 
-    /// Creates a counter at zero unless it exists. A sweep (a run of many seeds) in which it stays
-    /// at zero has missed that case.
+    /// Declares an expected case by creating its counter at zero, unless the counter exists. If it
+    /// is still zero after a sweep, the sweep has missed that case.
     pub fn expect(&mut self, name: &'static str) {
         self.cases.entry(name).or_insert(0);
     }

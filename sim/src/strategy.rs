@@ -22,7 +22,7 @@
 //! # }
 //! ```
 //!
-//! To assert something about single events, get them from [`record`](crate::subject::record).
+//! To assert something about individual events, get them from [`record`](crate::subject::record).
 //!
 //! # Failures
 //!
@@ -31,12 +31,12 @@
 //!
 //! A plan that violates a property of the checker shrinks as in a sweep, and needs only one of
 //! proptest's shrink iterations. If the test's own assertion fails, each smaller plan takes one
-//! iteration. Proptest allows four per case, so set `max_shrink_iters` to about 1,000 if you reduce
-//! `cases`. With a limit of 0, nothing is shrunk or saved.
+//! iteration. Proptest allows four iterations per case, so set `max_shrink_iters` to about 1,000 if
+//! you reduce `cases`. With a limit of 0, nothing is shrunk or saved.
 //!
-//! For an assertion, shrinking removes requests, faults and servers, but keeps the time that the run
-//! has for recovery. With [`orders`], all remaining servers still start, and each held link is
-//! still released.
+//! When the test's own assertion fails, shrinking removes requests, faults and servers, but keeps
+//! the time that the run has for recovery. With [`orders`], all remaining servers still start, and
+//! each held link is still released.
 
 mod order;
 mod report;
@@ -63,22 +63,22 @@ pub fn plans<S: Subject>(subject: S, profile: Profile) -> Plans<S> {
 }
 
 /// Returns a strategy for plans in which nothing crashes and nothing is lost, but messages and
-/// requests arrive in ever different orders.
+/// requests arrive in varying orders.
 ///
-/// Each plan is one of the subject's [calm](Profile::Calm) plans, whose requests are moved together
-/// so that they are concurrent. Meanwhile links are held and released, or lag. Each link and each
-/// client keeps its own order, as TCP does. No message is delayed by more than 400 ms, so a server
-/// with the default timeouts suspects no peer.
+/// Each plan is one of the subject's [calm](Profile::Calm) plans, with the requests moved close
+/// together so that they are concurrent. Meanwhile, links are held and released, or given extra
+/// latency. As with TCP, data stays in order on each link and for each client. No message is
+/// delayed by more than 400 ms, so a server with the default timeouts never suspects a peer.
 ///
-/// This happens between the calm plan's `warm_up` and `trouble`. The test is aborted if there is no
-/// time between them.
+/// The reordering happens between the calm plan's `warm_up` and `trouble`. The test is aborted if
+/// there is no time between them.
 pub fn orders<S: Subject>(subject: S) -> Plans<S> {
     Plans::new(subject, Kind::Orders)
 }
 
 /// Runs a plan under the subject's checker, and returns the statistics of the run.
 ///
-/// A history that is undecided is no error, and prints no warning. To rule such histories out, assert
+/// An undecided history is not an error, and prints no warning. To rule such histories out, assert
 /// that the counter [`UNDECIDED`](crate::linearizability::UNDECIDED) is zero.
 ///
 /// # Errors

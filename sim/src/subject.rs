@@ -1,9 +1,5 @@
-//! What a sweep, the shrinker and a command line need from a protocol: a plan for each seed, a
-//! world of machines, and a checker.
-//!
-//! Together these are a *subject*, the system under test. A *plan* lists the requests and faults of
-//! one run, and a *world* creates the *machines*, the servers' logic without I/O. A *sweep* runs
-//! the plans of many seeds, and the *shrinker* minimises a plan that fails.
+//! The interface to a system under test. It gives sweeps, the shrinker and the command line a plan
+//! for each seed, a world that creates the machines, and a checker.
 
 mod erased;
 
@@ -66,10 +62,11 @@ pub trait Subject {
 /// A type-erased [`Subject`], so that sweeps, the shrinker and the command line are compiled once
 /// for all protocols.
 pub trait AnySubject {
-    /// Returns [`Subject::plan`], with what [a trial run](crate::generate) adds to it.
+    /// Returns [`Subject::plan`], extended with the changes from [a trial run](crate::generate).
     fn plan(&self, seed: u64, profile: Profile) -> Plan;
 
-    /// Returns `plan` with what a trial run adds to it, or `None` if it awaits no trial run.
+    /// Returns `plan` extended with the changes from a trial run, or `None` if it needs no trial
+    /// run.
     #[doc(hidden)]
     fn after_trial_run(&self, plan: &Plan) -> Option<Plan> {
         let _ = plan;

@@ -1,4 +1,4 @@
-//! A sweep runs many seeds on several threads. No run can observe them.
+//! A sweep runs many seeds on several threads. The threading cannot affect a run.
 
 use crate::observer::Violation;
 use crate::sometimes::Sometimes;
@@ -38,7 +38,7 @@ pub struct Verdict {
 #[non_exhaustive]
 pub struct SweepReport {
     /// The smallest failing seed and its violation. Without a time limit it is the same on every
-    /// machine and with any number of threads.
+    /// computer and with any number of threads.
     pub first: Option<(u64, Violation)>,
     /// The number of completed seeds.
     pub seeds: u64,

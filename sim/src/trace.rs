@@ -1,5 +1,6 @@
-//! Records of a run, kept by an observer for people to read, and written as text, as JSON lines or
-//! for ShiViz. Each record has a vector clock, which shows what could have caused what.
+//! Human-readable traces. An observer records the events of a run, which can then be written as
+//! text, as JSON lines or for ShiViz. Each record has a vector clock, which shows what could have
+//! caused what.
 
 mod write;
 
@@ -22,7 +23,7 @@ const SHOWN: usize = 160;
 pub enum Lane {
     /// The changes that the plan makes.
     Plan,
-    /// A host, through all its incarnations (runs from start to exit).
+    /// A host, across all of its incarnations.
     Host(Host),
     /// An external client.
     Client(Client),
@@ -89,8 +90,9 @@ pub struct Record {
     pub text: String,
     /// The change that the plan made (`change`).
     pub change: Option<Change>,
-    /// The steps in other lanes that caused this one: for received bytes the steps that sent them,
-    /// for the end of a connection the step that ended it, for an accepted connection the dial.
+    /// The steps in other lanes that caused this event. Received bytes point to the steps that sent
+    /// them, the end of a connection points to the step that ended it, and an accepted connection
+    /// points to the dial.
     pub from: Vec<u64>,
     /// The vector clock after the event: pairs of an index into [`Recorder::lanes`] and a count,
     /// ascending.
@@ -217,9 +219,9 @@ impl Recorder {
     }
 
     /// Adds a line to the timeline of a [`Failure`](crate::failure::Failure), for a subject that
-    /// simulates and checks its clients outside the engine. Such lines replace the clients' bytes
-    /// and the violation's marks. They may be added in any order, and do not appear in traces.
-    /// The actor of a fault is `plan`.
+    /// simulates and checks its clients outside the engine. The timeline then shows these lines
+    /// instead of the clients' raw bytes and the marks on violating events. Lines may be added in
+    /// any order, and do not appear in traces. For a fault, use `plan` as the actor.
     pub fn narrate(&mut self, at: Instant, actor: &str, text: &str) {
         self.narration.push((at, one_line(actor), one_line(text)));
     }

@@ -1,5 +1,4 @@
-//! The effects of a plan's changes. A *plan* is the schedule of one simulated run, and a *change*
-//! is one fault, repair or client action in it.
+//! Applies a plan's changes to the simulation.
 
 use super::{Flow, Run};
 use crate::net::direction::DirectionState;

@@ -1,5 +1,4 @@
-//! External clients: they connect to a listener, send what the plan (the run's schedule) says, and
-//! read.
+//! External clients, which connect to a listener, send the plan's requests and read the replies.
 
 use super::tally::RequestTally;
 use super::{Flow, Run};

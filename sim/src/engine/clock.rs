@@ -1,5 +1,4 @@
-//! A host's local clock. It starts at zero with each incarnation (one run of a server), may drift,
-//! and may jump ahead.
+//! A host's local clock. It starts at zero with each incarnation, may drift, and may jump ahead.
 
 use chatroom_machine::Instant;
 

@@ -1,5 +1,4 @@
-//! Reports breaches of the contract between a *machine*, a server's logic without I/O, and the
-//! *driver* that does its I/O.
+//! Reports breaches of the contract between a machine and its driver.
 
 use super::{Flow, Run};
 use crate::observer::Violation;

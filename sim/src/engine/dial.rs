@@ -1,8 +1,5 @@
 //! How links are established: a handshake of three packets, any of which may be lost, and the
 //! listener's queue.
-//!
-//! A *link* is a simulated TCP connection, and a *machine* is the logic of a server at one of its
-//! ends.
 
 use super::host::Slot;
 use super::queue::Kind;

@@ -1,8 +1,5 @@
 //! The hosts' disks: what machines store, when it becomes durable, and what the next incarnation
 //! finds.
-//!
-//! A *host* is a simulated computer. An *incarnation* is one run of its server, whose logic is the
-//! *machine*. A *volume* is one of the machine's logs or snapshots.
 
 use super::host::HostState;
 use super::queue::Kind;

@@ -1,8 +1,5 @@
 //! Type-erased worlds, machines and observers, so that the engine is compiled once for all
 //! protocols and checkers.
-//!
-//! A *machine* is a server's logic without I/O, a *world* creates the machines of a run, and the
-//! *engine* is the simulator's event loop.
 
 use super::{Spawn, World};
 use crate::disk::{DiskError, SimDisk};

@@ -1,14 +1,15 @@
 //! Detects a *flood*: messages that multiply, far beyond what the plan's requests and faults explain.
 //!
-//! Work is counted in the simulation, so every computer gives the same verdict. An event of the
-//! engine is one unit, and so is a line, or every 256 bytes, that a server sends. The work fills a
-//! leaky bucket. The leak lets timers and heartbeats go on for any length of time. The capacity
-//! grows with the input so far, since every server may tell every other about each request, and may
-//! repeat all of that after a fault.
+//! Work is measured in simulated units, so every computer reaches the same verdict. Each engine
+//! event costs one unit, as does each line and every 256 bytes that a server sends. The work fills
+//! a leaky bucket, whose leak allows timers and heartbeats to run indefinitely. The bucket's
+//! capacity grows with the input so far, since every server may tell every other server about each
+//! request, and may repeat those messages after a fault.
 //!
-//! A correct protocol can overflow the bucket too. But where work is steady, servers read what they
-//! write to each other, so their answers can't exceed what they read. An overflow is a flood if they
-//! clearly do. Any other gets a warning, since it makes the run slow.
+//! A correct protocol can overflow the bucket too. In a steady state, however, servers read
+//! everything that they write to each other, so they can't send more bytes in response than they
+//! read. An overflow therefore counts as a flood only if the responses clearly exceed the bytes
+//! read. Any other overflow causes a warning, since it makes the run slow.
 
 use super::Run;
 use super::host::Slot;

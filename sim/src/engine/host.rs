@@ -1,8 +1,4 @@
-//! Hosts: their incarnations (runs from start to exit), clocks and timers, and the actions of their
-//! machines.
-//!
-//! A *host* is a simulated computer, and its *machine* is the server's logic, which requests all
-//! I/O as actions.
+//! Hosts: their incarnations, clocks and timers, and the actions of their machines.
 
 use super::clock::Clock;
 use super::erased::AnyMachine;

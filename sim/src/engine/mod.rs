@@ -1,8 +1,5 @@
-//! The engine: a queue of events, and the hosts, links and clients that they change. It executes a
-//! [`Plan`] and reports to an [`Observer`].
-//!
-//! A *host* is a simulated computer. Each time it starts, it runs a new *machine*: a server's logic
-//! without I/O. A plan lists the requests and faults of one run.
+//! The simulator's event loop, which executes a [`Plan`] and reports to an [`Observer`]. It holds
+//! the event queue and the state of the hosts, links and clients.
 
 mod change;
 mod client;
@@ -74,23 +71,25 @@ pub trait World {
             .map(|host| (Host(host), ListenerId(0)))
     }
 
-    /// Returns a connection on which a machine will send no more, though it continues to read.
-    /// Called after every drain until it returns `None`. Protocols have no such connections; a
-    /// process that closes its sockets carefully does.
+    /// Returns a connection that the machine has half-closed: it will send no more, but continues
+    /// to read. After draining the machine's actions, the engine calls this until it returns
+    /// `None`. Protocols never half-close a connection, but a process that shuts its sockets down
+    /// gracefully does.
     fn finished(&self, machine: &mut Self::Machine) -> Option<Conn> {
         let _ = machine;
         None
     }
 
-    /// Returns whether closing a connection resets it because input is unread, for machines with
-    /// buffers of their own. A reset loses what is still in flight to the other side.
+    /// Returns whether closing a connection resets it because of unread input. This is for machines
+    /// that buffer input themselves. A reset discards any data still in flight to the peer.
     fn resets(&self, machine: &mut Self::Machine, conn: Conn) -> bool {
         let _ = (machine, conn);
         false
     }
 
-    /// Returns whether a machine may refuse intact files for this reason, because the world has
-    /// changed the program between incarnations. By default that is a violation.
+    /// Returns whether `reason` is an acceptable reason for a machine to refuse intact files,
+    /// because the world has changed the program between incarnations. By default, refusing intact
+    /// files is a violation.
     fn may_refuse(&self, reason: &str) -> bool {
         let _ = reason;
         false
@@ -111,8 +110,8 @@ pub struct Spawn {
     pub host: Host,
     /// The number of earlier incarnations.
     pub incarnation: u32,
-    /// The number of hosts in the plan. If the plan has resized the grid, the machine is told that
-    /// right after its start.
+    /// The number of hosts in the plan. If the plan has resized the grid, the machine is told the
+    /// new size immediately after it starts.
     pub hosts: u16,
     /// A separate seed for each incarnation, for the machine's jitter.
     pub seed: u64,
@@ -144,20 +143,25 @@ pub struct Outcome<O> {
 
 /// One run of one plan.
 ///
-/// The engine itself checks the contract between a machine and its driver, with a quick
-/// [`Checked`]. It reports these properties: `panic` (a machine or an observer panicked), `misuse`
-/// (a valid call returned an [`ApiMisuse`](chatroom_machine::ApiMisuse)), `bad-handle` (an action
-/// or an accepted connection names an impossible handle, volume or record), `refused` (a machine
-/// refuses its own files, and no fault explains it), and otherwise the name of the
-/// [`Rule`](chatroom_machine::Rule), such as `timeout-not-ahead`, `livelock` or
-/// `accept-not-paused`. [`run`](Self::run) also reports `flood`.
+/// The engine itself checks the contract between a machine and its driver, using [`Checked`] in its
+/// quick mode. It reports violations under these property names:
 ///
-/// A panic in [`Machine::check_invariants`] violates `invariant`. The engine calls it after a host
-/// starts, after every few inputs, and at the end of the plan. The note `invariant-interval` sets the
-/// number of inputs. A host is exempt once corrupted bytes or tampered files may have affected it.
+/// - `panic`: a machine or an observer panicked.
+/// - `misuse`: a valid call returned an [`ApiMisuse`](chatroom_machine::ApiMisuse).
+/// - `bad-handle`: an action or an accepted connection names an invalid handle, volume or record.
+/// - `refused`: a machine refused its own files, and no fault explains why.
 ///
-/// A panic in a run is not printed: the violation has its message and place. For that, the first
-/// run installs a panic hook, which passes the panics outside of runs on to the previous hook.
+/// Any other breach is named after its [`Rule`](chatroom_machine::Rule), such as
+/// `timeout-not-ahead`, `livelock` or `accept-not-paused`. [`run`](Self::run) also reports `flood`.
+///
+/// A panic in [`Machine::check_invariants`] violates `invariant`. The engine calls that method
+/// after a host starts, after every few inputs, and at the end of the plan. The note
+/// `invariant-interval` sets the number of inputs. A host is exempt once corrupted bytes or
+/// tampered files may have affected it.
+///
+/// A panic during a run is not printed. Instead, the violation contains the panic's message and
+/// source location. To capture them, the first run installs a panic hook, which forwards any panic
+/// outside a run to the previous hook.
 pub struct Engine<'a, O> {
     run: Run<'a>,
     observer: Rc<RefCell<O>>,
@@ -181,7 +185,8 @@ impl<'a, O: 'a> Engine<'a, O> {
         }
     }
 
-    /// Leaves [`Outcome::hash`] at 0. Formatting every event for it takes a fifth of a run.
+    /// Skips hashing, which leaves [`Outcome::hash`] at 0. Formatting every event for the hash
+    /// takes a fifth of a run's time.
     #[must_use]
     pub fn without_hash(mut self) -> Self {
         self.run.reporter.digest = None;
@@ -204,9 +209,10 @@ impl<'a, O: 'a> Engine<'a, O> {
     /// Runs to the end of the plan or to the first violation. Where panics unwind, a panic of a
     /// machine or an observer is caught and reported as a violation of `panic`.
     ///
-    /// Messages that multiply far beyond what the plan's changes explain violate `flood`. The plan's
-    /// note `flood-limit` allows more. A caller of [`step`](Self::step) or
-    /// [`run_until`](Self::run_until) has no such limit, and decides itself when to give up.
+    /// The run violates `flood` if messages multiply far beyond what the plan's changes explain.
+    /// Use the plan's `flood-limit` note to raise the limit. [`step`](Self::step) and
+    /// [`run_until`](Self::run_until) have no such limit, so their caller must decide when to give
+    /// up.
     pub fn run(mut self) -> Outcome<O> {
         self.detect_floods();
         self.run_until(Instant::from_micros(u64::MAX));
@@ -224,8 +230,8 @@ impl<'a, O: 'a> Engine<'a, O> {
         self.run.step()
     }
 
-    /// Applies a change now that is not in the plan, for clients that react to what they receive.
-    /// The caller must keep the run deterministic.
+    /// Immediately applies a change that is not in the plan. Use this for clients that react to
+    /// what they receive. The caller must keep the run deterministic.
     ///
     /// # Panics
     /// If the change is out of bounds.
@@ -256,7 +262,7 @@ impl<'a, O: 'a> Engine<'a, O> {
         is_next
     }
 
-    /// Returns the current moment.
+    /// Returns the current simulated time.
     #[must_use]
     pub fn now(&self) -> Instant {
         Instant::from_micros(self.run.now)
@@ -273,10 +279,10 @@ impl<'a, O: 'a> Engine<'a, O> {
         self.run.violation.as_ref()
     }
 
-    /// Ends the run at the current moment.
+    /// Ends the run at the current simulated time.
     ///
     /// # Panics
-    /// Never: nobody else holds the observer.
+    /// Never panics, because nothing else holds a reference to the observer.
     pub fn finish(self) -> Outcome<O> {
         let activity = self.run.activity();
         let Run {

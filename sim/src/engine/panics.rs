@@ -1,5 +1,5 @@
-//! Catches the panics of a run, with their places. They are reported as violations instead of being
-//! printed, since a shrinker repeats each of them many times.
+//! Catches the panics of a run, with their source locations. They are reported as violations
+//! instead of being printed, since a shrinker repeats each of them many times.
 
 use std::any::Any;
 use std::backtrace::Backtrace;

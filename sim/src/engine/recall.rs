@@ -1,9 +1,8 @@
 //! Lets clients send ids that servers chose, which a plan cannot know in advance.
 //!
-//! A *plan* is the schedule of one simulated run, in which `say` makes a client send bytes. In a
-//! plan with the line `note recall lease session`, `{lease 2/0}` in a `say` stands for the second
-//! word of the last reply to client 0 of host 2 that began with `lease`. If there was none yet,
-//! nothing is sent.
+//! If a plan has the line `note recall lease session`, a `say` can contain the placeholder
+//! `{lease 2/0}`. It expands to the second word of the last reply beginning with `lease` that
+//! client 0 of host 2 received. If there is no such reply yet, nothing is sent.
 
 use crate::names::Client;
 use crate::plan::Plan;

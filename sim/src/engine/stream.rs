@@ -1,7 +1,4 @@
 //! How bytes and ends of streams travel along an established link.
-//!
-//! A *link* is a simulated TCP connection, and a *machine* is the logic of a server at one of its
-//! ends.
 
 use super::host::Slot;
 use super::queue::Kind;

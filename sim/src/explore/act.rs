@@ -1,6 +1,4 @@
 //! Executes steps on a copy of a state, as a driver and a network would.
-//!
-//! A *machine* is a server's logic without I/O, and a *driver* does its I/O.
 
 use super::state::{Item, Link, Live, Node, State, Tail};
 use super::step::{Step, Wire};

@@ -4,9 +4,9 @@ use super::step::Step;
 use super::{Bounds, EventReporter, Model, State, search};
 use std::collections::{BTreeSet, HashSet};
 
-/// Tries both orders of every two independent steps in every state within `bounds`. Both must be
-/// possible and lead to the same state, or [`SleepSets`](super::Reduction::SleepSets) would miss
-/// states. Returns the number of such pairs, and the kinds of steps in them.
+/// Tries both orders of every pair of independent steps in every state within `bounds`. Both orders
+/// must be possible and lead to the same state, or [`SleepSets`](super::Reduction::SleepSets) would
+/// miss states. Returns the number of such pairs, and the kinds of steps in them.
 ///
 /// # Panics
 /// If the order of two independent steps matters, or a property is violated.

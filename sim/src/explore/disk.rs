@@ -1,4 +1,4 @@
-//! What servers store: a record becomes durable at any later step, or is lost in a crash.
+//! The explorer's storage model: a record becomes durable at any later step, or is lost in a crash.
 
 use super::state::{State, Stored};
 use super::{Cause, EventReporter, Model, unsupported};

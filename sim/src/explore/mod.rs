@@ -7,20 +7,24 @@
 //! - Servers are the real machines, cloned at every branch and identified by their [`Hash`].
 //! - A link consists of two reliable FIFO streams of whole lines. Dials and accepts are separate
 //!   steps.
-//! - A server may be killed at any moment. A prefix of what it has in flight arrives, possibly
-//!   ending within a line, and then the end of the stream; what is in flight to it is lost. It may
-//!   be started again, before or after others notice.
-//! - A record that a server stores becomes durable at any later step, one at a time, and the server
-//!   is told. A kill loses the records that are not durable, and a start recovers the others.
+//! - A server may be killed at any moment. Its peers receive a prefix of the data that it had in
+//!   flight, possibly ending in the middle of a line, followed by the end of the stream. Data in
+//!   flight to the server is lost. The server may restart before or after its peers notice.
+//! - Stored records become durable one at a time, at any later step, and the server is notified of
+//!   each. Killing the server loses the records that are not yet durable, and restarting it
+//!   recovers the rest.
 //! - A link between two live servers may break, with the same effect in both directions.
-//! - A client sends its next line to any server that takes one, at any moment.
+//! - A client sends its next line to any server that accepts commands, at any moment.
 //! - Each server has its own clock, which jumps to the next deadline before [`Model::HORIZON`];
-//!   later deadlines are never reached. A dial of a server that is down is refused once, and then
-//!   gets no answer until that server is up again: otherwise the search would not terminate.
+//!   later deadlines are never reached. The first attempt to connect to a server that is down is
+//!   refused, and further attempts get no answer until that server is up again. Otherwise the
+//!   search would not terminate.
 //!
-//! Equal states are merged by a hash of 64 bits ("hash compaction": Wolper and Leroy, "Reliable
-//! hashing without collision detection", 1993): among `n` states, the probability of a collision is
-//! about `n² / 2^65`. [`Reduction::SleepSets`] omits orders of steps that commute: sleep sets with
+//! Equal states are merged by a 64-bit hash ("hash compaction": Wolper and Leroy, "Reliable hashing
+//! without collision detection", 1993). Among `n` states, the probability of a collision is about
+//! `n² / 2^65`.
+//!
+//! [`Reduction::SleepSets`] skips redundant orderings of steps that commute, using sleep sets with
 //! state matching (Godefroid, "Partial-order methods for the verification of concurrent systems",
 //! 1996, chapters 5 and 6). Sleep sets omit transitions but no states, so the reduced and the full
 //! search must find the same states. [`Report::digest`] shows whether they do.
@@ -58,14 +62,14 @@ pub const MAX_EVENTS: u8 = 16;
 pub struct Bounds {
     /// The number of servers: 1 to [`MAX_SERVERS`].
     pub servers: u8,
-    /// Lines that clients send in total, to any server: at most [`MAX_EVENTS`], as for all fields
-    /// below.
+    /// The total number of lines that clients send to all servers. This count and the ones below
+    /// may each be at most [`MAX_EVENTS`].
     pub messages: u8,
-    /// Kills in total.
+    /// The total number of crashes.
     pub crashes: u8,
-    /// Restarts of killed servers.
+    /// The number of restarts of killed servers.
     pub restarts: u8,
-    /// Breaks of links between live servers.
+    /// The number of link failures between live servers.
     pub losses: u8,
     /// The initial state.
     pub start: Start,
@@ -152,7 +156,7 @@ impl Bounds {
     }
 }
 
-/// The orders that are tried.
+/// The partial-order reduction, which determines the orders of steps that the search tries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reduction {
     /// All orders.
@@ -179,8 +183,8 @@ pub struct Report {
     pub transitions: u64,
     /// The greatest distance of a state from the initial one, in steps.
     pub depth: u64,
-    /// States in which no delivery, dial, timer or disk write is enabled: at most commands, starts,
-    /// crashes and breaks of links.
+    /// States in which no delivery, dial, timer or disk write is enabled. Only commands, starts,
+    /// crashes and link failures may still be possible.
     pub quiescent: u64,
     /// States in which no step is possible.
     pub finals: u64,
@@ -191,12 +195,12 @@ pub struct Report {
     pub finals_digest: u64,
     /// The elapsed time.
     pub took: StdDuration,
-    /// Whether nothing was left to try.
+    /// Whether the search explored the whole state space.
     pub exhausted: bool,
 }
 
-/// Explores everything within `bounds` with the servers of a model, until a property is violated.
-/// Calls `progress` after each level of the search.
+/// Explores all states of a model within `bounds`, and stops if a property is violated. Calls
+/// `progress` after each level of the search.
 ///
 /// # Panics
 /// If `bounds` are invalid, or a server panics.

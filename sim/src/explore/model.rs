@@ -1,7 +1,4 @@
 //! What a protocol provides to the explorer, and what its checks may ask about a state.
-//!
-//! The *explorer* is a model checker that tries all orders of events. An *incarnation* is one run
-//! of a server, from start to exit.
 
 use super::state::{End, State};
 use super::step::{Step, Wire};
@@ -26,7 +23,7 @@ pub(super) fn unsupported<T>(text: impl Into<String>) -> Result<T, Violation> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Cause {
-    /// A command of its client.
+    /// A command from the server's client.
     Command,
     /// A line that arrived on a side of a connection.
     Line(Wire, usize),
@@ -34,7 +31,8 @@ pub enum Cause {
     Other,
 }
 
-/// A protocol as the explorer needs it: its servers, what clients send to them, and what must hold.
+/// Describes a protocol to the explorer: its servers, what clients send to them, and what must
+/// hold.
 ///
 /// The data that a model keeps in [`Memory`](Model::Memory), [`End`](Model::End) and
 /// [`History`](Model::History) is part of the state: states that differ only in this data are
@@ -51,7 +49,8 @@ pub trait Model: Sized {
 
     /// The listener for other servers.
     const LINKS: ListenerId;
-    /// The listener for clients. Each server has one client, from its start on.
+    /// The listener for clients. Each server has one client, which is connected as soon as the
+    /// server starts.
     const CLIENTS: ListenerId;
     /// Deadlines at or after this moment of a server's clock are never reached.
     const HORIZON: Instant;
@@ -60,8 +59,8 @@ pub trait Model: Sized {
     /// recur forever.
     fn spawn(&self, host: u8, incarnation: u8, servers: u8) -> Self::Server;
 
-    /// Returns the line with this number, from 0, that a client sends to an incarnation of a
-    /// server, with its newline.
+    /// Returns a line, including its newline, that a client sends to an incarnation of a server.
+    /// Lines are numbered from 0.
     fn command(&self, host: u8, incarnation: u8, number: u8) -> Vec<u8>;
 
     /// Returns whether clients send anything to a server in this state.
@@ -81,15 +80,15 @@ pub trait Model: Sized {
     /// The violated property.
     fn check(&self, state: &mut State<Self>, host: u8, cause: Cause) -> Result<(), Violation>;
 
-    /// Checks a state in which only optional steps are left, such as commands and crashes, for
-    /// properties that must hold in the end.
+    /// Checks the properties that must hold eventually. Called for states in which only optional
+    /// steps, such as commands and crashes, remain.
     ///
     /// # Errors
     /// The violated property.
     fn check_quiescent(&self, state: &State<Self>) -> Result<(), Violation>;
 
-    /// Returns whether a record of the last step shows a violation of `property`, to be marked in
-    /// diagrams.
+    /// Returns whether a record of the last step shows a violation of `property`. Such records are
+    /// marked in diagrams.
     fn shows_violation(&self, property: &str, record: &Record) -> bool {
         let _ = (property, record);
         false
@@ -134,8 +133,9 @@ impl<M: Model> State<M> {
         &self.history
     }
 
-    /// Returns the data kept for all servers, to be changed. What is added for one server must not
-    /// depend on the order in which it and other servers acted.
+    /// Returns a mutable reference to the history, which all servers share. Data added for one
+    /// server must not depend on how that server's steps were interleaved with those of other
+    /// servers.
     pub const fn history_mut(&mut self) -> &mut M::History {
         &mut self.history
     }
@@ -173,7 +173,7 @@ impl<M: Model> State<M> {
         Some(&self.live(host)?.memory)
     }
 
-    /// Returns the data kept for a running server, to be changed.
+    /// Returns a mutable reference to the model's data about a running server.
     ///
     /// # Panics
     /// If the server is down.
@@ -181,7 +181,7 @@ impl<M: Model> State<M> {
         &mut self.live_mut(host).memory
     }
 
-    /// Returns the connection of a handle of a running server, and the server's side of it.
+    /// Looks up a running server's handle, and returns the connection and the server's side of it.
     #[must_use]
     pub fn wire(&self, host: u8, conn: Conn) -> Option<(Wire, usize)> {
         let (wire, side) = self.live(host)?.conns.get(&conn)?;
@@ -202,8 +202,8 @@ impl<M: Model> State<M> {
         &mut self.link(wire).ends
     }
 
-    /// Returns what a running server would answer its client now, according to a copy of the
-    /// server; nothing if it is down.
+    /// Returns the reply that a server would give its client now, by running a copy of the server.
+    /// The reply is empty if the server is down.
     #[must_use]
     pub fn reply_to(&self, host: u8, line: &[u8]) -> Vec<u8> {
         let mut reply = Vec::new();

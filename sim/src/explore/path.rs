@@ -1,8 +1,5 @@
 //! A sequence of steps that the explorer found. It can be saved as a plan, and replayed to print or
 //! draw it.
-//!
-//! The *explorer* is the model checker. A *plan* is the simulator's file format for a run, and its
-//! *notes* are key-value settings.
 
 use super::search::root;
 use super::state::{Item, State, Tail};
@@ -28,8 +25,8 @@ pub struct Path {
 }
 
 impl Path {
-    /// Returns the path as a plan, to be saved. The notes contain everything. The plan has no
-    /// changes, as they cannot define the order in which single lines arrive.
+    /// Converts the path to a plan that can be saved. The whole path is stored in the plan's notes,
+    /// because changes cannot express the order in which individual lines arrive.
     #[must_use]
     pub fn plan(&self) -> Plan {
         let end = moment(self.steps.len() + 1);
@@ -64,7 +61,7 @@ impl Path {
 pub struct Found {
     /// The steps from the initial state.
     pub steps: Vec<Step>,
-    /// The violation. It names no events: [`walk`] finds them.
+    /// The violation. Its list of events is empty; use [`walk`] to find them.
     pub violation: Violation,
 }
 
@@ -73,7 +70,7 @@ pub struct Found {
 pub struct Walked {
     /// A description of each step.
     pub lines: Vec<String>,
-    /// Everything that happened, with a millisecond for each step.
+    /// A recording of all events, in which each step takes one millisecond.
     pub recorder: Recorder,
     /// The violation at the end of the path, with the event that caused it.
     pub violation: Option<Violation>,

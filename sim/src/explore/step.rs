@@ -4,8 +4,8 @@ use crate::plan::{PlanError, wrong};
 use std::fmt;
 use std::str::FromStr;
 
-/// A connection between two servers, identified by both and the number of earlier dials of this
-/// pair.
+/// A connection between two servers, identified by the pair of servers and the number of earlier
+/// dials for that pair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Wire {
     /// The dialler.
@@ -168,9 +168,9 @@ impl Step {
         [one, one]
     }
 
-    /// Returns whether the order of two possible steps may matter. If not, neither disables the
-    /// other and both orders lead to the same state: at most, one takes from the head of a stream
-    /// while the other appends to its tail.
+    /// Returns whether the order of two possible steps may matter. If it does not, neither step
+    /// disables the other, and both orders lead to the same state. The only way that such steps
+    /// interact is that one reads from the head of a stream while the other appends to its tail.
     #[must_use]
     pub fn depends_on(self, other: Self) -> bool {
         let theirs = other.actors();

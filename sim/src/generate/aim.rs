@@ -1,6 +1,6 @@
-//! Recognises state changes without knowing the protocol. A server that sends a kind of line, or emits
-//! a kind of event, for the first time in a while has probably become a candidate, voted, begun to
-//! lead or made its first commit.
+//! Recognises state changes without knowing the protocol. A server that sends a kind of line, or
+//! emits a kind of event, for the first time in a while has probably become a candidate, voted,
+//! become the leader or made its first commit.
 
 use super::MS;
 use crate::names::{Host, Peer};

@@ -1,5 +1,6 @@
-//! Passes the generator's input for a trial run along in a note of the plan. The generator knows the
-//! workload but not the servers, and the subject that has the servers sees only the plan.
+//! Stores the input for a trial run in a note of the plan. This is necessary because the generator
+//! knows the workload but not the servers, while the subject has the servers but sees only the
+//! plan.
 
 use super::faults::Kind;
 use crate::plan::{MAX_NOTE, MAX_NOTES, Plan};

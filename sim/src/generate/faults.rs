@@ -215,8 +215,9 @@ impl Fault {
     }
 }
 
-/// Adds one random crash, pause or partition out of `families` to a plan, for workloads that schedule
-/// their own faults. It lasts for the range `during`, in microseconds. No client is reconnected.
+/// Adds one random crash, pause or partition from `families` to a plan, for workloads that schedule
+/// their own faults. The fault lasts for the range `during`, in microseconds. No client is
+/// reconnected.
 pub fn add_fault(plan: &mut Plan, families: Families, during: Range<u64>, choice: Choice) {
     if let Some(kind) = choice.on("kind").pick(&Kind::weighted(families)) {
         let victim = any_host(plan.hosts, choice);

@@ -1,6 +1,6 @@
-//! Decides during a trial run when clients send requests, and which state changes meet a fault.
+//! Decides during a trial run when clients send requests, and which state changes trigger a fault.
 //!
-//! Judge any change to its probabilities with `tools/bench/detection.py`.
+//! Evaluate any change to these probabilities with `tools/bench/detection.py`.
 
 use super::aim::{Cue, Cues};
 use super::draft::Draft;

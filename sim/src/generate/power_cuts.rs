@@ -1,7 +1,8 @@
-//! Holds back the power cuts of a workload without `has_volumes` until the plan is run.
+//! Defers power cuts until the plan is run, for workloads that do not set `has_volumes`.
 //!
-//! Such a workload expects servers to die only by [`Change::Kill`]. If its protocol does not tolerate
-//! crashes, it removes those changes, and the power cuts must go with them.
+//! Such a workload expects servers to die only by [`Change::Kill`]. If its protocol does not
+//! tolerate crashes, the workload removes those changes, and the power cuts must then be removed
+//! too.
 
 use crate::names::Host;
 use crate::plan::{Change, DiskFault, MAX_NOTES, Plan, ScheduledChange};

@@ -1,4 +1,4 @@
-//! Profiles: the families of faults that a plan (the schedule of one simulated run) may contain.
+//! Profiles: the families of faults that a plan may contain.
 
 use crate::random::Choice;
 use std::fmt;
@@ -10,17 +10,17 @@ pub enum Profile {
     /// No random crashes or network failures. Writes are still split, and reads are short. Some
     /// protocols also make links or disks slow for a whole run.
     Calm,
-    /// Servers die, also by power cuts, and restart. The network does not fail. Some protocols add
-    /// slow links, disks that are slow, lost, damaged or rolled back, and changes of a replicated
-    /// log's members.
+    /// Servers crash or lose power, and restart. The network does not fail. Some protocols add slow
+    /// links, disks that are slow, lost, damaged or rolled back, and membership changes in a
+    /// replicated log.
     Crash,
-    /// As with [`Crash`](Self::Crash), and servers leave the grid and join it again.
+    /// Like [`Crash`](Self::Crash), but servers also leave and rejoin the grid.
     Members,
-    /// All faults, except for bytes damaged on links and servers that leave or join.
+    /// All faults except data corruption on links and servers leaving or joining.
     Chaos,
-    /// Bytes are damaged, split and held back: only robustness is checked.
+    /// Bytes are corrupted, split and delayed. Only robustness is checked.
     Bytes,
-    /// The seed switches each family of faults that `Chaos` has on or off.
+    /// The seed selects a random subset of the fault families of `Chaos`.
     Swarm,
 }
 

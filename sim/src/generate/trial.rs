@@ -1,7 +1,8 @@
 //! The trial run, which completes a plan with requests and faults that react to the servers.
 //!
-//! No checker takes part, since checkers may read the whole plan in advance. The checked run repeats
-//! the trial run exactly, because each addition happens where the engine would schedule that line.
+//! No checker observes the trial run, since checkers may read the whole plan in advance. The
+//! checked run repeats the trial run exactly, because each added change is applied at the point
+//! where the engine would schedule it if it were already in the plan.
 
 use super::draft::{self, Draft};
 use super::nemesis::Nemesis;

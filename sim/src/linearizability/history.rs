@@ -13,8 +13,8 @@ const MINIMISING_BUDGET: u64 = 300_000;
 
 /// The requests to one object, and the replies to them.
 ///
-/// Times are numbers from any clock that all clients share. A request precedes another if its reply
-/// has a smaller time than the other request. A request without a reply may take effect at any
+/// Times are numbers from any clock that all clients share. One request precedes another if it was
+/// answered strictly before the other was sent. A request without a reply may take effect at any
 /// later time, or never.
 ///
 /// ```
@@ -79,13 +79,13 @@ struct Received<T> {
 pub enum Verdict {
     /// Some order of the operations explains every reply.
     Linearizable,
-    /// No order does.
+    /// No order of the operations explains every reply.
     #[non_exhaustive]
     NotLinearizable {
         /// The request whose reply or refusal is the first that cannot be explained.
         request: usize,
-        /// Requests whose earlier replies together rule that reply out, in the order of those
-        /// replies. As far as the budget allows, only the necessary ones are listed.
+        /// Requests whose earlier replies together contradict the unexplained reply, in the order
+        /// of those replies. As far as the budget allows, only the necessary ones are listed.
         conflicts: Vec<usize>,
     },
     /// The search exceeded its budget.
@@ -120,7 +120,7 @@ impl<S: Model> History<S> {
         self.receive(at, request, Some(output));
     }
 
-    /// Adds the reply that a request had no effect, and never will.
+    /// Adds a refusal: a reply stating that the request had no effect, and never will.
     ///
     /// # Panics
     /// If there is no such request, or it already has a reply.
@@ -153,9 +153,9 @@ impl<S: Model> History<S> {
         self.check_within(DEFAULT_BUDGET)
     }
 
-    /// Checks the history with a budget of `steps` for each search. A history that fails takes
-    /// further searches to find the reply to blame. If one of those exceeds the budget, the verdict
-    /// may name a later reply than the first.
+    /// Checks the history with a budget of `steps` for each search. If the history is not
+    /// linearizable, further searches look for the first reply that cannot be explained. If one of
+    /// these searches exceeds the budget, the verdict may name a later reply instead.
     #[must_use]
     pub fn check_within(&self, steps: u64) -> Verdict {
         self.check_and_count(steps).0

@@ -41,10 +41,11 @@ pub enum Reply<T> {
     Refused,
     /// The operation may have taken effect, or may still do so.
     Unknown,
-    /// The line is not a reply, but a notification, for example.
+    /// The line is not a reply. It may be a notification, for example.
     Unsolicited,
-    /// None of these, which is a violation if the line answers an operation. The node's own lines
-    /// are exceptions: `error ...` counts as `Unknown`, and `status ...` as `Unsolicited`.
+    /// The line could not be parsed. This is a violation if the line answers an operation. The
+    /// node's own lines are exceptions: `error ...` counts as `Unknown`, and `status ...` as
+    /// `Unsolicited`.
     Unreadable,
 }
 
@@ -54,8 +55,9 @@ type IdSplitter = Arc<dyn Fn(&str) -> Option<(&str, &str)> + Send + Sync>;
 /// An [`Observer`] that checks the property `linearizability` for clients that send and receive
 /// lines. The [module](super) has an example.
 ///
-/// A reply that answers no request on its connection violates the property too. Every request is an
-/// operation of its own, even a retry. If servers deduplicate retries, fill a [`History`] instead.
+/// A reply that answers no request on its connection violates the property too. Every request, even
+/// a retry, counts as a separate operation. If servers deduplicate retries, build a [`History`]
+/// instead.
 #[derive(Clone)]
 pub struct Linearizability<S: Model>(ByLine<Checker<S>>);
 
@@ -85,7 +87,7 @@ impl<S: Model> Linearizability<S> {
     /// request or reply into its id and the text for `read_request` or `read_reply`. A line for
     /// which it returns `None` is read whole, and is matched in order with other such lines.
     ///
-    /// Two operations that wait on one connection with the same id violate `unique-requests`.
+    /// Two outstanding operations with the same id on one connection violate `unique-requests`.
     #[must_use]
     pub fn with_ids(
         mut self,
@@ -102,8 +104,8 @@ impl<S: Model> Linearizability<S> {
         self
     }
 
-    /// Returns the run's counters: `operation completed`, which a large sweep must reach, and
-    /// [`UNDECIDED`], which counts keys.
+    /// Returns the run's coverage counters. `operation completed` must be above zero after a large
+    /// sweep, and [`UNDECIDED`] counts the keys whose history is undecided.
     #[must_use]
     pub fn sometimes(&self) -> Sometimes {
         let checker = self.0.inner();

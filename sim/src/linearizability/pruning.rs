@@ -1,4 +1,4 @@
-//! Derives from a model's table the facts with which the search skips orders.
+//! Analyses a model's transition table, so that the search can prune orders.
 
 use super::search::Call;
 use super::transitions::{Numbering, Row, Transitions};

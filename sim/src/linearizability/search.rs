@@ -1,17 +1,21 @@
 //! The depth-first search of Wing and Gong (1993), with the memoization of Lowe (2017).
 //!
-//! Five rules skip orders. For each order that a rule skips, it keeps one that explains as much.
+//! Five rules prune the search. A rule skips an order only if it keeps another that explains at
+//! least the same replies.
 //!
 //! 1. A read takes effect as soon as it can.
-//! 2. A state that some reply depends on is not left, unless it can be produced again in time.
-//! 3. Of interchangeable calls, the one that is answered first takes effect first.
-//! 4. If an overwrite and its reads leave a state that no remaining call can use, no other overwrite
-//!    is tried in its place: any order that begins with another can be preceded by this one.
+//! 2. The search never leaves a state that some reply depends on, unless that state can be reached
+//!    again in time.
+//! 3. Among interchangeable calls, the one that is answered first takes effect first.
+//! 4. If an overwrite and its reads leave a state that no remaining call can use, no other
+//!    overwrite is tried in its place. This is safe because any order that begins with another
+//!    overwrite can be preceded by this one.
 //! 5. A configuration is skipped if an earlier one differs only in having more unanswered calls
 //!    left.
 //!
-//! With rules 1, 2 and 4, the search of a register with unique values never goes back by more than
-//! one write. Those three need the model's table, whereas rules 3 and 5 apply to every model.
+//! With rules 1, 2 and 4, the search of a register with unique values never backtracks by more than
+//! one write. Those three rules need the model's transition table, whereas rules 3 and 5 apply to
+//! every model.
 
 use super::pruning::{Effect, Facts};
 use super::transitions::{INITIAL, Transitions};

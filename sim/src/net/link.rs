@@ -1,6 +1,4 @@
 //! A connection between two endpoints, as both kernels and the network see it.
-//!
-//! A *machine* is the logic of a server at one end of the connection.
 
 use super::pipe::Pipe;
 use crate::names::{Host, Incarnation, Peer};

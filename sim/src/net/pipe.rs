@@ -1,5 +1,4 @@
-//! One direction of a link: the bytes between the writer and the machine (a server's logic) that
-//! reads them.
+//! One direction of a link: the bytes between the writer and the machine that reads them.
 
 use crate::random::Choice;
 use std::collections::VecDeque;

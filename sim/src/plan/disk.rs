@@ -1,7 +1,4 @@
 //! Faults of a host's disk, and the generation of plans with such faults.
-//!
-//! A *host* is a simulated computer, an *incarnation* is one run of its server, and a *plan* lists
-//! the requests and faults of one simulated run.
 
 use super::line::Line;
 use super::text::{FLAGS, word_of};
@@ -23,20 +20,20 @@ pub enum DiskFault {
     /// Takes an image of the disk, for a later [`Restore`](Self::Restore). The host is not
     /// affected.
     Copy,
-    /// The host dies as with [`CrashMode::Silence`], and its next incarnation finds what the last
-    /// [`Copy`](Self::Copy) contains. Nothing happens if there is none.
+    /// The host dies as with [`CrashMode::Silence`], and its next incarnation finds the image from
+    /// the last [`Copy`](Self::Copy). Nothing happens if there is no image.
     Restore,
     /// Each commit takes longer by this duration; zero restores the normal speed.
     Slow(Duration),
     /// While the flag is on, the disk hangs and no commit completes.
     Hang(bool),
-    /// While the flag is on, the disk is full, and writes fail in the middle.
+    /// While the flag is on, the disk is full, and writes fail partway through.
     Full(bool),
     /// The next sync fails.
     FailSync,
     /// A stored bit flips: the one with this number, modulo the number of stored bits.
     Flip(u64),
-    /// A file is cut off before the stored byte with this number, modulo the number of stored
+    /// A file is truncated before the stored byte with this number, modulo the number of stored
     /// bytes.
     CutFile(u64),
     /// Removes the file that contains the stored byte with this number, modulo the number of stored
@@ -125,7 +122,7 @@ pub struct DiskFamilies {
     pub full: bool,
     /// Failed syncs.
     pub fail_sync: bool,
-    /// Flipped bits, and files that are cut off or removed.
+    /// Flipped bits, and files that are truncated or removed.
     pub flips: bool,
 }
 
@@ -191,7 +188,7 @@ impl DiskFamilies {
     }
 }
 
-/// In one plan of eight, restores one host's disk from an earlier image during the period of
+/// In one out of eight plans, restores one host's disk from an earlier image during the period of
 /// faults, and restarts the host.
 pub fn add_old_disk(plan: &mut Plan, choice: Choice) {
     if !choice.on("happens").chance(125) {
@@ -214,10 +211,10 @@ pub fn add_old_disk(plan: &mut Plan, choice: Choice) {
     plan.push(Instant::from_micros(again), Change::Start(host));
 }
 
-/// Adds faults of a host's disk, with the deaths and starts that go with them, between the warm-up
-/// and the heal (the end of all faults), and one more start after the heal. This is for servers
-/// that store data on disk: for others a power cut is an ordinary death, and the other faults do
-/// nothing.
+/// Adds disk faults for a host between the warm-up and the heal, along with the crashes and
+/// restarts that they involve, and one more start after the heal. This is for servers that store
+/// data on disk. For other servers, a power cut is an ordinary crash, and the remaining faults have
+/// no effect.
 pub fn add_disk_faults(plan: &mut Plan, host: Host, families: DiskFamilies, choice: Choice) {
     let begin = plan.phases.warm_up.as_micros();
     let heal = plan.phases.heal.as_micros();

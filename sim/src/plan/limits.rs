@@ -1,4 +1,4 @@
-//! The bounds of a plan (the requests and faults of one simulated run), and errors about plans.
+//! The limits on a plan, and the error type for invalid plans.
 
 use super::{Change, Direction, DiskFault, Plan, ScheduledChange};
 use crate::names::Host;
@@ -6,17 +6,17 @@ use std::fmt;
 
 /// The maximum number of hosts.
 pub const MAX_HOSTS: u16 = 64;
-/// The maximum number of changes (scheduled faults, repairs and client actions).
+/// The maximum number of changes in a plan.
 pub const MAX_EVENTS: usize = 200_000;
 /// The maximum size of a [`Change::Say`], in bytes.
 pub const MAX_SAY: usize = 1 << 20;
 /// The maximum size of a plan's text, in bytes.
 pub const MAX_TEXT: usize = 64 << 20;
-/// The maximum number of notes (key-value settings).
+/// The maximum number of notes in a plan.
 pub const MAX_NOTES: usize = 64;
 /// The maximum size of a note, its key and value together, in bytes.
 pub const MAX_NOTE: usize = 1 << 16;
-/// The latest moment and the longest duration, in microseconds: some 115 days.
+/// The latest time and the longest duration, in microseconds: about 115 days.
 pub const MAX_MOMENT: u64 = 10_000_000_000_000;
 
 /// The key of the note that sets [`Plan::flood_limit`].

@@ -1,8 +1,5 @@
 //! A plan: everything that one run of the simulator does, as plain data. Plans can be printed,
 //! saved, parsed, edited by hand and shrunk.
-//!
-//! A *host* is a simulated computer. An *incarnation* is one run of its server, whose logic is the
-//! *machine*.
 
 mod disk;
 mod limits;
@@ -26,8 +23,8 @@ use std::collections::BTreeMap;
 /// faults and client actions, called changes.
 ///
 /// Any list of changes within the bounds is a valid plan: a change that is impossible when its time
-/// comes (a second start, the death of a dead host) does nothing. A shrinker can therefore remove
-/// any of them.
+/// comes (such as starting a running host or killing a dead one) does nothing. A shrinker can
+/// therefore remove any change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
     /// The seed of all choices that the plan leaves open.
@@ -38,16 +35,16 @@ pub struct Plan {
     pub phases: Phases,
     /// The behaviour of the network without faults.
     pub net: Net,
-    /// Settings of the protocol's part of the simulator, such as a profile or a variant, which the
-    /// engine ignores, except for `recall` (replies whose ids clients send back), `flood-limit`
-    /// (how much work servers may do unasked) and `invariant-interval` (how often their state is
-    /// checked). Keys are words, values are the rest of a line.
+    /// Protocol-specific settings, such as a profile or a variant. Each key is one word, and its
+    /// value is the rest of the line. The engine itself reads only `recall` (which replies contain
+    /// ids that clients send back), `flood-limit` (how much work servers may do beyond what the
+    /// plan explains) and `invariant-interval` (how often the servers' state is checked).
     pub notes: BTreeMap<String, String>,
-    /// The changes. Those of one moment happen in the order of the list.
+    /// The changes. Changes with the same time are applied in list order.
     pub events: Vec<ScheduledChange>,
 }
 
-/// The moments that divide a run. The engine uses only [`heal`](Phases::heal) and
+/// The times that divide a run into phases. The engine uses only [`heal`](Phases::heal) and
 /// [`end`](Phases::end); the others are for checkers and generators.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Phases {
@@ -55,7 +52,7 @@ pub struct Phases {
     pub warm_up: Instant,
     /// The end of the period in which faults are injected.
     pub trouble: Instant,
-    /// When the engine ends the lasting faults of the network, the clocks and the disks, and
+    /// When the engine ends the ongoing faults of the network, the clocks and the disks, and
     /// resumes paused hosts, as [`Change::Heal`] does. Dead hosts stay dead: the plan must start
     /// them.
     pub heal: Instant,
@@ -66,11 +63,11 @@ pub struct Phases {
 /// The default behaviour of the network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Net {
-    /// The shortest latency between hosts; at least 1 µs.
+    /// The minimum latency between hosts; at least 1 µs.
     pub latency: Duration,
-    /// The most that is added to the latency of a chunk, drawn uniformly.
+    /// The maximum random delay added to a chunk's latency, drawn uniformly.
     pub jitter: Duration,
-    /// The shortest latency between clients and hosts; at least 1 µs.
+    /// The minimum latency between clients and hosts; at least 1 µs.
     pub client_latency: Duration,
     /// The maximum random addition to `client_latency`, drawn uniformly.
     pub client_jitter: Duration,
@@ -78,13 +75,12 @@ pub struct Net {
     pub split: u32,
     /// How many of 1000 writes the transport accepts only in part at first.
     pub short_write: u32,
-    /// How many bytes fit between a writer and the reading machine, in one direction of a
-    /// connection: the buffers of both kernels together. At least 1.
+    /// The buffer size in bytes for one direction of a connection, counting the sender's and the
+    /// receiver's kernel buffers together. At least 1.
     pub buffer: u32,
-    /// The most bytes that a machine is given at once; at least 1.
+    /// The maximum number of bytes that a machine receives in one read; at least 1.
     pub read: u32,
-    /// The longest time that a connection takes, after a cut ends, to retransmit what was lost in
-    /// it.
+    /// The maximum time that a connection takes to retransmit lost data after a cut is repaired.
     pub resend: Duration,
     /// How late a timer may fire.
     pub timer_late: Duration,
@@ -110,9 +106,10 @@ pub enum Change {
     /// Kills a host. A prefix of the bytes that it has in flight arrives, then its connections end
     /// as the crash mode says.
     Kill(Host, CrashMode),
-    /// Pauses a host (SIGSTOP). Its kernel continues, but its machine is told nothing.
+    /// Pauses a host (SIGSTOP). Its kernel continues, but its machine receives no input.
     Pause(Host),
-    /// Resumes a paused host. It first handles what has arrived, then its timers, late.
+    /// Resumes a paused host. It first handles the input that has arrived, and then its overdue
+    /// timers.
     Resume(Host),
     /// Asks a host to shut down gracefully (SIGTERM).
     Stop(Host),
@@ -121,12 +118,12 @@ pub enum Change {
     /// Makes a host's clock run fast (positive) or slow by parts per million, at most ±500,000. The
     /// next incarnation starts without drift.
     Drift(Host, i32),
-    /// While the flag is on, a host has no descriptors left and cannot accept connections. The next
-    /// incarnation starts with the flag off.
+    /// While the flag is on, a host has no file descriptors left and cannot accept connections. The
+    /// next incarnation starts with the flag off.
     ExhaustDescriptors(Host, bool),
-    /// Tells a host that the grid now has this many servers, because the last ones left or others
-    /// joined. A host that is down or paused is told when it starts or resumes. Machines that do
-    /// not support this ignore it.
+    /// Tells a host that the grid now has this many servers, because the highest-numbered servers
+    /// left or others joined. A host that is down or paused is told when it starts or resumes.
+    /// Machines that do not support this ignore it.
     Resize(Host, u16),
     /// Drops everything that one host sends to the other. TCP retransmits it after
     /// [`Mend`](Change::Mend).
@@ -135,9 +132,9 @@ pub enum Change {
     Mend(Direction),
     /// Holds back everything that one host sends to the other until [`Unclog`](Change::Unclog).
     Clog(Direction),
-    /// Ends a clog: everything that was held back arrives at once.
+    /// Ends a clog: everything that was held back arrives in one burst.
     Unclog(Direction),
-    /// Adds latency to a direction; zero ends it.
+    /// Adds latency to a direction; zero ends the fault.
     Lag(Direction, Duration),
     /// Sets the outcome of dials in a direction.
     Connects(Direction, Connects),
@@ -146,17 +143,17 @@ pub enum Change {
     /// Breaks all connections between the two hosts, but tells only `to`. What `from` sends on them
     /// is lost.
     HalfOpen(Direction),
-    /// Flips a bit in this many of 1000 chunks in a direction; zero ends it. Only for tests of
-    /// robustness: TCP's checksum keeps such damage rare.
+    /// Flips a bit in this many of 1000 chunks in a direction; zero ends the fault. Only for tests
+    /// of robustness: TCP's checksum keeps such damage rare.
     Damage(Direction, u32),
     /// Sets the buffer size, in bytes, of connections in a direction; zero restores the default.
     /// Bytes already in flight are not lost.
     Buffer(Direction, u32),
     /// A fault of a host's disk.
     Disk(Host, DiskFault),
-    /// Ends every lasting fault of the network and the disks, clock drift and the lack of
-    /// descriptors, and resumes paused hosts. It does not undo clock jumps or damage to files,
-    /// start dead hosts, or make clients read again.
+    /// Ends all ongoing network and disk faults, clock drift and file descriptor exhaustion, and
+    /// resumes paused hosts. It does not undo clock jumps or damage to files, start dead hosts, or
+    /// make clients read again.
     Heal,
     /// Connects a client to a listener of its host. A connected client first closes the connection
     /// it has.
@@ -244,14 +241,15 @@ impl Plan {
         }
     }
 
-    /// Adds a change. The list needs no order: the engine sorts it by time, and keeps the order of
-    /// changes of the same moment.
+    /// Adds a change. Changes may be added in any order: the engine sorts them by time, and keeps
+    /// changes with the same time in the order in which they were added.
     pub fn push(&mut self, at: Instant, change: Change) {
         self.events.push(ScheduledChange { at, change });
     }
 
     /// Returns whether the plan flips bits on a link, as in the profile `bytes`. Servers without
-    /// checksums may then believe what nobody sent, so a checker should waive their guarantees.
+    /// checksums may then accept corrupted messages, so a checker should not enforce their
+    /// guarantees.
     #[must_use]
     pub fn corrupts_links(&self) -> bool {
         let corrupts = |event: &ScheduledChange| matches!(event.change, Change::Damage(_, 1..));

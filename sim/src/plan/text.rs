@@ -16,9 +16,10 @@
 //! ```
 //!
 //! The lines before the changes may come in any order; only `seed`, `hosts` and `end` are required.
-//! A direction is written `FROM>TO`, or `ONE=OTHER` for both directions; a client `HOST/NUMBER`.
-//! `NUMBER` is the client's number at its host, and the other placeholders are the numbers of
-//! hosts. Bytes are quoted, with the escapes `\n`, `\r`, `\t`, `\"`, `\'`, `\\` and `\xHH`.
+//! A direction is written `FROM>TO`, or `ONE=OTHER` for both directions. A client is written
+//! `HOST/NUMBER`. `NUMBER` is the client's number at its host, and the other placeholders are the
+//! numbers of hosts. Bytes are quoted, with the escapes `\n`, `\r`, `\t`, `\"`, `\'`, `\\` and
+//! `\xHH`.
 
 use super::limits::fault;
 use super::line::{Line, wrong};

@@ -1,8 +1,9 @@
 //! Varies the order in which the messages and requests of a calm plan arrive.
 //!
-//! The period of faults is divided into rounds. The requests of a round move to its beginning, where
-//! they race each other, and some links are held or lag while the servers work on them. Everything
-//! has arrived by the end of the round, so delays never add up. Times are in microseconds.
+//! The period of faults is divided into rounds. The requests of a round move to its beginning,
+//! where they race each other, and some links are held or delayed while the servers process the
+//! requests. Everything has arrived by the end of the round, so delays never add up. Times are in
+//! microseconds.
 
 use crate::generate::MS;
 use crate::names::{Client, Host};

@@ -1,7 +1,8 @@
 //! Runs the shrinker one candidate at a time.
 //!
-//! The shrinker calls a function for each candidate, whereas proptest asks for a candidate and comes
-//! back with the result. The shrinker therefore waits on a thread of its own, which runs no plan.
+//! The shrinker calls a function for each candidate, whereas proptest asks for a candidate and
+//! comes back with the result. The shrinker therefore runs on a separate thread, which waits for
+//! each result and never runs a plan itself.
 
 use crate::plan::Plan;
 use crate::shrink::{Budget, shrink};

@@ -1,4 +1,4 @@
-//! A subject (system under test) whose world (factory of servers) and checker are trait objects.
+//! A subject whose world and checker are trait objects.
 
 use super::Subject;
 use crate::disk::{DiskError, SimDisk};

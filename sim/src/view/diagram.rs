@@ -1,8 +1,7 @@
-//! What both drawings share: the order of the lanes, and the arrows and bands derived from the
-//! records.
+//! The layout that the HTML page and the SVG picture share: the order of the lanes, and the arrows
+//! and bands derived from the records.
 //!
-//! The drawings are the HTML page and the SVG picture of a run. A *lane* is the timeline of one
-//! host, of one client or of the *plan*, the run's schedule. A *record* is one event.
+//! A *lane* is the timeline of one host, one client or the plan. A *record* is one event.
 
 use crate::names::Host;
 use crate::plan::{Change, Connects, Direction, DiskFault, Plan};
@@ -20,7 +19,8 @@ pub enum ArrowKind {
     InFlight,
     /// A dial, until it is accepted.
     Dial,
-    /// The end of one side of a link, or of its incarnation, until the other side is told.
+    /// From the end of one side of a link, or of that side's incarnation, to the moment when the
+    /// other side is notified.
     End,
 }
 
@@ -43,7 +43,7 @@ pub struct Arrow {
 /// The kind of a band.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BandKind {
-    /// An incarnation of a host: one run of its server, from start to exit.
+    /// An incarnation of a host.
     Incarnation,
     /// A pause of a host.
     Pause,
@@ -71,7 +71,7 @@ pub struct Band {
 /// The lanes of a run, and everything drawn on them except the records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Diagram {
-    /// The plan's lane, then each host's, followed by its clients'.
+    /// The lanes in display order: first the plan, then each host followed by its clients.
     pub lanes: Vec<Lane>,
     /// The arrows, ordered by the records at which they start.
     pub arrows: Vec<Arrow>,
@@ -80,8 +80,8 @@ pub struct Diagram {
 }
 
 impl Diagram {
-    /// Derives a diagram from the records. Each host of the plan has a lane; without a plan, each
-    /// host that a record names.
+    /// Derives a diagram from the records. Each host of the plan has a lane. Without a plan, each
+    /// host that appears in a record has one.
     #[must_use]
     pub fn new(plan: Option<&Plan>, recorder: &Recorder) -> Self {
         let hosts: BTreeSet<Host> = match plan {

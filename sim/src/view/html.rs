@@ -17,7 +17,7 @@ const SCRIPTS: [&str; 4] = [
 
 /// Creates a self-contained HTML page, which requests nothing from the network.
 ///
-/// The same run gives the same bytes.
+/// The same run always produces identical output.
 #[must_use]
 pub fn html(page: &Page<'_>) -> String {
     let mut out = String::from("<!doctype html>\n<html lang=\"en\">\n<head>\n");

@@ -25,8 +25,7 @@ pub struct Page<'a> {
     /// The violation, if there is one.
     pub violation: Option<&'a Violation>,
     /// Returns the entry that a record adds to its host's log, if there is one. The logs are shown
-    /// beside the diagram, and start anew with each incarnation (one run of a server). See
-    /// [`events`].
+    /// beside the diagram, and start empty for each incarnation. See [`events`].
     pub log: &'a dyn Fn(&Record) -> Option<String>,
     /// Further information as pairs of a name and a value, such as the command that repeats the
     /// run.

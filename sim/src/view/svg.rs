@@ -1,5 +1,5 @@
-//! Renders a run as SVG, with a column for each lane (the timeline of one host or client), a row
-//! for each record (event) with its text beside it, and time running downwards.
+//! Renders a run as SVG, with a column for each lane, a row for each record with its text beside
+//! it, and time running downwards.
 
 use super::Page;
 use super::diagram::{Arrow, ArrowKind, Band, BandKind, Diagram, index_of};
@@ -10,7 +10,8 @@ use std::fmt::Write;
 use std::ops::Range;
 
 /// The maximum number of records in a picture. A picture ends a few records after the violation, or
-/// shows the first ones if there is no violation. It says so if it omits any.
+/// shows the first records if there is no violation. If any records are omitted, the picture says
+/// so.
 pub const MAX_ROWS: usize = 2000;
 
 /// How many records after the last violating one are shown.
@@ -29,7 +30,7 @@ const STYLE: &str = include_str!("picture.css");
 
 /// Creates a self-contained SVG, which follows the reader's choice of a light or dark scheme.
 ///
-/// The same run gives the same bytes.
+/// The same run always produces identical output.
 #[must_use]
 pub fn svg(page: &Page<'_>) -> String {
     Picture::new(page).draw()
