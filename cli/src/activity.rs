@@ -1,5 +1,5 @@
 //! The summary of a passing sweep: which faults it injected, what became of its requests, and what
-//! it could not judge.
+//! it could not check.
 
 use crate::output::print_error;
 use chatroom_sim::activity::Activity;

@@ -1,8 +1,9 @@
-//! A program for any protocol. [`run_with`] gives it a server and the simulator's commands, and
-//! [`Simulation`] says what to simulate and check.
+//! Builds a command-line program for any protocol. [`run_with`] provides the server and the
+//! simulator's commands, and [`Simulation`] defines what to simulate and check.
 //!
 //! The building blocks are public too: the [simulator's commands](sim) over a [`Subject`], errors
-//! with a hint, a log on standard error, and, on Unix, metrics and signals as requests to stop.
+//! with hints, logging to standard error, and, on Unix, metrics and the handling of shutdown
+//! signals.
 //!
 //! An error consists of a sentence and a hint:
 //!
@@ -44,10 +45,10 @@ use clap::{ArgMatches, Args, Command, FromArgMatches, Subcommand};
 use std::fmt::Display;
 use std::process::ExitCode;
 
-/// Runs the whole command line of a program for the protocol `P`. Its command `serve` (Unix only)
+/// Runs the whole command line of a program for the protocol `P`. The `serve` command (Unix only)
 /// runs one server; it accepts the options of `chatroom serve`, and passes `options` to the
 /// protocol. `replay` replays a server's recording. `sim` runs the protocol in the deterministic
-/// simulator, as `S` sets it up and checks it.
+/// simulator, with the setup and checks that `S` defines.
 #[must_use]
 pub fn run<S, P>(program: &'static str, options: P::Options) -> ExitCode
 where
@@ -66,8 +67,9 @@ where
     execute(program, command(), subject, serve)
 }
 
-/// Like [`run`], but `sim` runs the [`Simulation`] that `simulation` returns. Its argument has
-/// further options for the `sim` commands, such as a bug to inject, or is `()` if there are none.
+/// Like [`run`], but `sim` runs the [`Simulation`] that `simulation` returns. The argument of
+/// `simulation` holds extra options for the `sim` commands, such as a bug to inject. Use `()` if
+/// there are none.
 ///
 /// The simulated protocol `S` is usually `P`, or a wrapper around it that injects bugs.
 #[must_use]

@@ -89,14 +89,14 @@ type Configure<O> = Arc<dyn Fn(&mut Config<O>) + Send + Sync>;
 type Assertion<P> = (&'static str, Arc<dyn Fn(&Cluster<'_, P>) + Send + Sync>);
 type NewCheck<P> = Arc<dyn Fn(&Plan) -> Box<dyn Check<P>> + Send + Sync>;
 
-/// A simulation of the protocol `P`: its workload, and the properties that every run must have.
+/// A simulation of the protocol `P`: its workload, and the properties that every run must satisfy.
 ///
 /// A property is a function that panics if it is violated, usually through `assert!`. Its name
 /// appears in reports and in the names of saved plans.
 ///
-/// A protocol without checksums cannot survive corrupted messages or files. Runs with such faults,
-/// which only the profile `bytes` generates, therefore check just that servers neither panic nor
-/// flood.
+/// A protocol without checksums cannot survive corrupted messages or files. Runs with such faults
+/// therefore check only that servers neither panic nor flood the network with messages. Only the
+/// `bytes` profile generates these faults.
 #[must_use]
 pub struct Simulation<P: Protocol> {
     request: Request,
@@ -116,7 +116,7 @@ impl<P: Protocol + 'static> Simulation<P> {
     ///
     /// The first argument of `request` is a number that is unique within the run, for use as an id
     /// or a value. The second is its only source of randomness. A [`Choice`] always gives the same
-    /// value, so derive one for each decision, as in `choice.on("key").below(2)`.
+    /// value, so derive a new one for each decision, as in `choice.on("key").below(2)`.
     pub fn new<R: fmt::Display>(
         request: impl Fn(u64, Choice) -> R + Send + Sync + 'static,
     ) -> Self {
@@ -176,9 +176,9 @@ impl<P: Protocol + 'static> Simulation<P> {
 
     /// Adds a liveness property, which is checked at the end of a run.
     ///
-    /// It is only checked if the [recovery time](Self::recovery_time) has passed since the last
-    /// fault, start and request, and a majority of the servers is running. A protocol that needs
-    /// more servers should return early from `check` if [some are down](Cluster::servers).
+    /// The property is checked only if the [recovery time](Self::recovery_time) has passed since
+    /// the last fault, start and request, and a majority of the servers is running. A protocol that
+    /// needs more servers should return early from `check` if [some are down](Cluster::servers).
     pub fn eventually(
         mut self,
         name: &'static str,
@@ -190,8 +190,8 @@ impl<P: Protocol + 'static> Simulation<P> {
 
     /// Adds a safety property of the events that servers [emit](chatroom_core::Context::emit).
     ///
-    /// `check` gets a state of its own, the server's id and the event. The state begins as the
-    /// default in each run, and outlives the servers' crashes.
+    /// `check` receives its own state, the server's id and the event. The state starts at its
+    /// default value in each run, and survives server crashes.
     pub fn on_event<S: Default + 'static>(
         self,
         name: &'static str,
@@ -209,7 +209,7 @@ impl<P: Protocol + 'static> Simulation<P> {
     }
 
     /// Adds a checker that sees everything in a run, including messages, faults and disk writes.
-    /// `new` creates it for each run.
+    /// `new` creates the checker for each run.
     pub fn observer<O: Observer<Node<P>> + 'static>(
         mut self,
         new: impl Fn(&Plan) -> O + Send + Sync + 'static,

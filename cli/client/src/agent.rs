@@ -1,4 +1,4 @@
-//! A client for an agent: a named, replicated service that the grid file declares.
+//! A client for an agent that the grid file declares.
 
 use crate::chat::one_line;
 use crate::connection::Service;
@@ -7,8 +7,7 @@ use crate::requests::Kind;
 use crate::{Config, Error, ErrorCode};
 use std::time::Duration;
 
-/// A client of one agent of a grid. Clones share a connection, and have their requests in flight
-/// together.
+/// A client for one agent in a grid. Clones share a connection, and can send requests concurrently.
 #[derive(Clone, Debug)]
 pub struct Agent(Pipeline);
 
@@ -21,7 +20,7 @@ pub(crate) fn agent_name(name: &str) -> Result<String, Error> {
 }
 
 impl Agent {
-    /// Returns a client of the agent with this name, which connects at its first call.
+    /// Creates a client for the named agent. The client connects on its first call.
     ///
     /// # Errors
     /// The name is not one word.
@@ -32,7 +31,7 @@ impl Agent {
         )))
     }
 
-    /// Sets the timeout of each later call.
+    /// Sets the timeout for subsequent calls.
     pub fn set_timeout(&mut self, timeout: Duration) {
         self.0.set_timeout(timeout);
     }
@@ -45,17 +44,18 @@ impl Agent {
         self.0.server()
     }
 
-    /// Sends a message of one line, without white space at its ends, and returns the answer, which
-    /// may have several lines. It is empty if the agent has handled the message without answering.
+    /// Sends a one-line message, trimmed of white space, and returns the answer. The answer may
+    /// have several lines, and is empty if the agent handled the message without answering.
     ///
-    /// The message is retried in a session, by which servers recognise repetitions, so that it
-    /// takes effect once. It is sent only once if the server opens no session for this client, or
-    /// if it begins with `@grid`. A message that the agent does not answer then times out.
+    /// The message is retried within a session, which lets servers deduplicate retries so that it
+    /// takes effect once. There are no retries if the server does not open a session for this
+    /// client, or if the message begins with `@grid`. In those cases, the call times out if the
+    /// agent does not answer.
     ///
     /// # Errors
     /// If the message was sent and no reply arrives, the code is [`ErrorCode::Uncertain`]. A reply
-    /// that begins with `error` is [`ErrorCode::Rejected`], unless it has a code. A server command
-    /// (`codes`, `status`, `agent NAME`) is `Invalid`.
+    /// that begins with `error` is [`ErrorCode::Rejected`], unless it carries its own error code. A
+    /// server command (`codes`, `status`, `agent NAME`) is `Invalid`.
     pub fn ask(&mut self, message: &str) -> Result<String, Error> {
         let message = one_line(message)?.trim_matches([' ', '\t', '\r', '\x0b', '\x0c']);
         if message.starts_with("agent ") || ["codes", "status"].contains(&message) {

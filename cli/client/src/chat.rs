@@ -24,13 +24,13 @@ pub(crate) fn one_line(text: &str) -> Result<&str, Error> {
 }
 
 impl Chat {
-    /// Returns a client, which connects at its first call.
+    /// Creates a client, which connects on its first call.
     #[must_use]
     pub fn new(config: Config) -> Self {
         Self(Link::new(config, Service::Chat))
     }
 
-    /// Sets the timeout of each later call.
+    /// Sets the timeout for subsequent calls.
     pub fn set_timeout(&mut self, timeout: Duration) {
         self.0.set_timeout(timeout);
     }
@@ -64,8 +64,8 @@ impl Chat {
         parsed.ok_or_else(|| Error::unexpected(ids.as_bytes()))
     }
 
-    /// Returns up to `past` of the most recent events and all further ones, on a connection of
-    /// their own.
+    /// Streams up to `past` of the most recent events, followed by all new events. The stream uses
+    /// a separate connection.
     pub fn watch(&self, past: u32) -> Result<Events, Error> {
         let mut link = self.0.for_watcher();
         let received = subscribe(&mut link, past)?;
@@ -82,7 +82,7 @@ impl Chat {
     }
 }
 
-/// What happens in a chat.
+/// An event in a chat.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Event {
@@ -93,9 +93,9 @@ pub enum Event {
         /// The message.
         text: String,
     },
-    /// This server came up.
+    /// The server with this id came up.
     Up(u32),
-    /// This server went down.
+    /// The server with this id went down.
     Down(u32),
     /// The watched server has missed messages.
     Gap {

@@ -1,4 +1,4 @@
-//! Which servers a client uses, and how.
+//! Client configuration.
 
 use crate::{Error, ErrorCode, Tls};
 use std::time::{Duration, SystemTime};
@@ -21,7 +21,7 @@ impl Config {
     /// every connection.
     ///
     /// # Errors
-    /// There is no server, or an address has another form.
+    /// The list of servers is empty, or an address is malformed.
     pub fn new(servers: impl IntoIterator<Item: ToString>) -> Result<Self, Error> {
         let servers = servers
             .into_iter()
@@ -46,16 +46,16 @@ impl Config {
         self
     }
 
-    /// Sets whether the client reconnects to the leader, which saves a round trip in each call. A
-    /// client of entities returns to its first server instead. The default is `true`. With `false`,
-    /// the client stays with a server until that server fails.
+    /// Sets whether the client reconnects to the leader, which saves a round trip in each call. An
+    /// entity client reconnects to the first configured server instead of the leader. The default
+    /// is `true`. With `false`, the client stays with a server until that server fails.
     #[must_use]
     pub const fn follow_leader(mut self, follows: bool) -> Self {
         self.follows_leader = follows;
         self
     }
 
-    /// Returns the address of each server, with the configuration of a client that uses no other.
+    /// Returns each server's address, along with a configuration that uses only that server.
     pub fn each_server(&self) -> impl Iterator<Item = (&str, Self)> {
         self.servers.iter().map(|server| {
             let mut alone = self.clone();

@@ -1,5 +1,5 @@
-//! An untyped client of entities, which are small durable states with a type and a key. Arguments,
-//! results, states and events are JSON, as text.
+//! An untyped client for entities. An entity is a small piece of durable state, identified by a
+//! type and a key. Arguments, results, states and events are passed as JSON text.
 //!
 //! ```no_run
 //! use chatroom_client::{Config, entities::Entities};
@@ -30,7 +30,7 @@ pub use position::Position;
 pub use reply::{DeadLetter, Event, Summary};
 pub use request::Filter;
 
-/// The client without its threads, for the HTTP gateway. This is not a stable interface.
+/// The client's sans-IO core, for the HTTP gateway. This is not a stable interface.
 #[doc(hidden)]
 pub mod sans_io {
     pub use super::find::parse_found;
@@ -53,12 +53,12 @@ use threads::Threads;
 /// How many requests one method has open at a time. Further ones wait.
 const MAX_CONCURRENT: usize = 64;
 
-/// A blocking client of entities. Threads and clones share one connection, on which a slow call
-/// delays no other.
+/// A blocking client for entities. Threads and clones share one connection, but a slow call does
+/// not delay other calls.
 ///
-/// The client connects at its first request. If a server fails or hangs, the client repeats its open
-/// requests at the next one, and a repeated call takes effect once. It returns to its first server
-/// when that has recovered.
+/// The client connects on its first request. If a server fails or hangs, the client retries
+/// outstanding requests on the next server. A retried call takes effect only once. The client
+/// switches back to the first configured server once that server has recovered.
 ///
 /// Each method returns within the [timeout](Config::timeout), except that [`Self::events`] may wait
 /// 30 s longer. A request that returns an error had no effect, unless the code is
@@ -83,7 +83,7 @@ impl Entities {
         }
     }
 
-    /// Returns a client with another timeout, which shares this client's connection.
+    /// Returns a client that shares this client's connection but has a different timeout.
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Self {
         Self {
@@ -92,11 +92,12 @@ impl Entities {
         }
     }
 
-    /// Returns a client that calls for a user, whom the program has authenticated. It shares this
-    /// client's connection. Handlers get the `caller`, which has the limits of a key or is empty for
-    /// none, and each caller has idempotency keys of its own.
+    /// Returns a client that makes calls on behalf of a user whom your program has authenticated.
+    /// It shares this client's connection. Handlers receive `caller`, which has the same limits as
+    /// an entity key; an empty string means no caller. Idempotency keys are scoped to the caller.
     ///
-    /// Such a call waits until all servers have version 0.1.1, since older ones ignore a caller.
+    /// A call with a caller waits until all servers run at least version 0.1.1, because older
+    /// servers ignore the caller.
     #[must_use]
     pub fn with_caller(&self, caller: &str) -> Self {
         Self {
@@ -115,12 +116,12 @@ impl Entities {
         }
     }
 
-    /// Calls a handler, and returns its result. `arguments` is a JSON object without tabs and line
+    /// Calls a handler, and returns its result. `arguments` is a JSON object without tabs or line
     /// breaks.
     ///
-    /// Calls of one entity with the same `idempotency_key` take effect once and get the same
-    /// result, even if different processes make them, for the type's retention after the last
-    /// attempt: 24 hours by default.
+    /// Calls to the same entity with the same `idempotency_key` take effect once and return the
+    /// same result, even if they come from different processes. This holds for the type's retention
+    /// period (24 hours by default), counted from the last attempt.
     pub fn call(
         &self,
         entity_type: &str,
@@ -133,8 +134,8 @@ impl Entities {
         self.ask_for_caller(request)
     }
 
-    /// Like [`Self::call`], but returns as soon as the call is durable. Returns the id for
-    /// [`Self::result`], which is the idempotency key, or else a random one.
+    /// Like [`Self::call`], but returns as soon as the call is durable. Returns the id to pass to
+    /// [`Self::result`]: the idempotency key if you gave one, and a random id otherwise.
     pub fn submit(
         &self,
         entity_type: &str,
@@ -148,12 +149,13 @@ impl Entities {
         Ok(id)
     }
 
-    /// Waits for the result of this caller's call with the idempotency key `id`, which any process
-    /// may have made.
+    /// Waits for the result of this caller's call with the idempotency key `id`. The call may have
+    /// been made by any process.
     ///
     /// # Errors
-    /// The call's own; [`Code::Uncertain`] if it has no result in time; [`Code::Expired`] if there is
-    /// no such call, or the type's retention has passed.
+    /// Returns the call's own error if it failed, and [`Code::Uncertain`] if no result arrives
+    /// before the timeout. Returns [`Code::Expired`] if there is no such call, or if the type's
+    /// retention period has passed.
     pub fn result(&self, entity_type: &str, key: &str, id: &str) -> Result<String, Error> {
         self.ask_for_caller(Request::result(entity_type, key, id, true)?)
     }
@@ -169,8 +171,8 @@ impl Entities {
         Ok(Some(value).filter(|value| !value.is_empty()))
     }
 
-    /// Returns a page of the keys whose states meet conditions. Waits for an index that is still
-    /// being built.
+    /// Returns a page of the keys whose states match the query. If an index is still being built,
+    /// waits until it is ready.
     ///
     /// # Errors
     /// [`Code::Invalid`] if a field has no index.
@@ -179,8 +181,8 @@ impl Entities {
         Ok(find::parse_found(&reply))
     }
 
-    /// Returns how the shards of a type describe its indexes, or `None` if a server is too old for
-    /// that. It serves Chatroom's own commands, and is no stable interface.
+    /// Returns the descriptions of a type's indexes from its shards, or `None` if a server is too
+    /// old to provide them. This is for Chatroom's own commands, and is not a stable interface.
     #[doc(hidden)]
     pub fn indexes(&self, entity_type: &str) -> Result<Option<Vec<Description>>, Error> {
         let reply = match self.ask(Request::indexes(entity_type)?) {
@@ -191,8 +193,8 @@ impl Entities {
         all.map(Some).map_err(|_| Error::unexpected(&reply))
     }
 
-    /// Returns an entity's next events above the number `after`, where 0 begins at the oldest
-    /// retained event. Waits up to 30 s for an event, and may return none.
+    /// Returns an entity's next events with numbers above `after`. Pass 0 to start at the oldest
+    /// retained event. Waits up to 30 s for an event, and may return an empty list.
     ///
     /// # Errors
     /// [`Code::Expired`] if the next event is no longer retained, or `after` is in the future.
@@ -210,8 +212,9 @@ impl Entities {
         Ok(last)
     }
 
-    /// Like [`Self::events`], but continues at a position, and moves it past the events. Unlike a
-    /// number, a position also shows a gap before an entity's first event, and a new grid.
+    /// Like [`Self::events`], but resumes from a position, and advances the position past the
+    /// returned events. Unlike an event number, a position also detects a gap before an entity's
+    /// first event, and detects that the grid has been replaced.
     pub fn events_from(
         &self,
         entity_type: &str,
@@ -253,8 +256,9 @@ impl Entities {
         Ok(reply::parse_types(&self.ask(Request::types())?))
     }
 
-    /// Returns the next page of keys above the key `after`, which is empty at first. Each key comes
-    /// with its state or status, as `filter` says. An empty page is the end.
+    /// Returns the page of keys that follows the key `after`; pass an empty string for the first
+    /// page. Each key comes with its state or status, depending on `filter`. An empty page marks
+    /// the end.
     pub fn keys(
         &self,
         entity_type: &str,
@@ -270,8 +274,9 @@ impl Entities {
         reply::parse_summary(&self.operate(entity_type, key, Operation::Show)?)
     }
 
-    /// Returns the next page of an entity's timers, sends and tasks after the
-    /// [cursor](Pending::cursor) `after`, which is empty at first. An empty page is the end.
+    /// Returns the page of an entity's timers, sends and tasks that follows the
+    /// [cursor](Pending::cursor) `after`; pass an empty string for the first page. An empty page
+    /// marks the end.
     pub fn pending(
         &self,
         entity_type: &str,
@@ -282,13 +287,14 @@ impl Entities {
         Ok(activity::parse_pending(&reply))
     }
 
-    /// Returns the latest runs, newest first. An empty argument matches all. A server knows only
-    /// the runs of its own supervisors, so ask each server with a client of its own.
+    /// Returns the latest runs of handlers and tasks, newest first. An empty argument matches
+    /// everything. A server knows only the runs of its own supervisors, so query each server with a
+    /// separate client.
     pub fn recent(&self, entity_type: &str, key: &str, trace_id: &str) -> Result<Vec<Run>, Error> {
         activity::parse_recent(&self.ask(Request::recent(entity_type, key, trace_id)?)?)
     }
 
-    /// Runs an entity's stuck call again at once. Needs the role `admin`.
+    /// Retries an entity's stuck call immediately. Requires the `admin` role.
     ///
     /// # Errors
     /// [`Code::Rejected`] unless the entity's status is `retrying` or `parked`.
@@ -296,7 +302,7 @@ impl Entities {
         self.operate(entity_type, key, Operation::Retry).map(drop)
     }
 
-    /// Fails an entity's stuck call, so that its next call runs. Needs the role `admin`.
+    /// Fails an entity's stuck call, so that its next call runs. Requires the `admin` role.
     ///
     /// # Errors
     /// [`Code::Rejected`] unless the entity's status is `retrying` or `parked`.
@@ -304,22 +310,23 @@ impl Entities {
         self.operate(entity_type, key, Operation::Skip).map(drop)
     }
 
-    /// Cancels an entity's timer, schedule, send or task, as its handlers can. Needs the role `admin`.
+    /// Cancels an entity's timer, schedule, send or task, as its handlers can. Requires the `admin`
+    /// role.
     ///
     /// # Errors
-    /// [`Code::Rejected`] if it has nothing of that name.
+    /// [`Code::Rejected`] if the entity has nothing pending with that name.
     pub fn cancel(&self, entity_type: &str, key: &str, name: &str) -> Result<(), Error> {
         self.ask(Request::cancel(entity_type, key, name)?).map(drop)
     }
 
-    /// Fails all calls in an entity's mailbox, and returns their number. Clients and callbacks get
-    /// an error, and the other calls become dead letters. Needs the role `admin`.
+    /// Fails all calls in an entity's mailbox, and returns how many there were. Clients and
+    /// callbacks get an error, and the other calls become dead letters. Requires the `admin` role.
     pub fn purge(&self, entity_type: &str, key: &str) -> Result<u64, Error> {
         self.repair_in_bulk(Operation::Purge, entity_type, key, None)
     }
 
-    /// Returns the next page of an entity's dead letters above the number `after`, which is 0 at
-    /// first. An empty page is the end.
+    /// Returns the next page of an entity's dead letters with numbers above `after`; pass 0 for the
+    /// first page. An empty page marks the end.
     pub fn dead_letters(
         &self,
         entity_type: &str,
@@ -329,8 +336,9 @@ impl Entities {
         reply::parse_dead_letters(&self.operate(entity_type, key, Operation::Dead { after })?)
     }
 
-    /// Runs an entity's dead letter with this number again or, without one, all of them. Returns
-    /// how many there were, without waiting for them to run. Needs the role `admin`.
+    /// Retries the entity's dead letter with the given number, or all of its dead letters if no
+    /// number is given. Returns how many there were, without waiting for them to run. Requires the
+    /// `admin` role.
     ///
     /// # Errors
     /// [`Code::Rejected`] if no dead letter of the entity has that number.

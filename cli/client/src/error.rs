@@ -20,8 +20,8 @@ fn code_of_old_server(sentence: &str) -> ErrorCode {
     }
 }
 
-/// Why a call failed. It had no effect, unless the code is [`ErrorCode::Uncertain`], or an agent
-/// changed its state and then replied with this error.
+/// Why a call failed. The call had no effect, unless the code is [`ErrorCode::Uncertain`], or an
+/// agent changed its state and then replied with this error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Error {

@@ -1,5 +1,6 @@
-//! Blocking clients for a grid, which is a cluster of Chatroom servers: for its key-value
-//! [`Store`], its [`Chat`], its [`Agent`]s (named, replicated services) and its [`entities`].
+//! Blocking clients for a grid, which is a cluster of Chatroom servers. There are clients for the
+//! grid's key-value [`Store`], its [`Chat`], its [`Agent`]s (named, replicated services) and its
+//! [`entities`].
 //!
 //! ```no_run
 //! use chatroom_client::{Config, Store};
@@ -10,27 +11,29 @@
 //! # Ok::<(), chatroom_client::Error>(())
 //! ```
 //!
-//! A client connects at its first call, prefers the leader, and fails over to the next server.
-//! Give each thread a clone of a [`Store`] or an [`Agent`]: clones share one connection, on which
-//! their requests are in flight together.
+//! A client connects on its first call, prefers the leader, and fails over to the next server. Give
+//! each thread a clone of a [`Store`] or an [`Agent`]. Clones share one connection, and can send
+//! requests over it concurrently.
 //!
 //! # Errors
 //! Every call returns within its [timeout](Config::timeout), except that a watch also waits for
-//! events. No call takes effect twice, and one that returns an [`Error`] had no effect, unless the
-//! code is [`ErrorCode::Uncertain`]. Neither holds for a write that is sent with `Store::query`,
-//! and an agent may change its state before it replies with an error.
+//! events. No call takes effect twice, and a call that returns an [`Error`] had no effect, unless
+//! the code is [`ErrorCode::Uncertain`]. There are two exceptions: neither of these guarantees
+//! covers a write sent with `Store::query`, and an agent may change its state before it replies
+//! with an error.
 //!
 //! # Failover
-//! A client uses only the servers that it was given, and looks for the leader among them again
-//! before a call if 5 s have passed. It leaves a server that fails, or that takes over a second for
-//! a request that is safe to retry. That limit is at most a quarter of the timeout at first, and
-//! doubles each time that it expires during a call. An agent may take long to answer, so an
-//! [`Agent`] moves on only if its server also fails to greet a new connection.
+//! A client uses only the servers in its configuration. Before a call, it looks for the leader
+//! again if 5 s have passed since it last looked. The client fails over if its server fails, or
+//! takes more than a second to answer a request that is safe to retry. This per-attempt limit is
+//! initially capped at a quarter of the timeout, and doubles each time it expires during a call.
+//! Because an agent may be slow to answer, an [`Agent`] fails over only if the server also fails to
+//! answer the handshake on a new connection.
 //!
-//! A watch stays with any server that works. It moves at once if its server crashes, after about 15
-//! s if the host becomes unreachable, and a second after a reply was due if the process hangs.
-//! While nothing changes, the time between replies doubles up to 30 s or three times the timeout,
-//! whichever is less.
+//! A watch stays connected to any working server. If the server crashes, the watch fails over
+//! immediately. If the host becomes unreachable, failover takes about 15 s. If the process hangs,
+//! the watch fails over one second after a reply was due. While nothing changes, the interval
+//! between replies doubles up to 30 s or three times the timeout, whichever is less.
 
 mod agent;
 mod chat;

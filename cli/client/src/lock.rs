@@ -58,7 +58,7 @@ impl Store {
         self.txn(&txn.put_with_ttl(&lock.key, &lock.owner, lock.ttl))
     }
 
-    /// Releases a lock. Returns `false` if it was lost before.
+    /// Releases a lock. Returns `false` if the lock had already been lost.
     pub fn unlock(&mut self, lock: &Lock) -> Result<bool, Error> {
         self.delete_if(&lock.key, &lock.owner)
     }

@@ -1,5 +1,5 @@
 //! How threads share a connection. There is no background thread: the caller with the oldest
-//! request sends and receives for all, until it has its own reply.
+//! request sends and receives for all callers, until it has its own reply.
 
 use crate::connection::{Connection, Service};
 use crate::link::{Call, Link, Retry};

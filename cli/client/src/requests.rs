@@ -1,8 +1,8 @@
-//! The requests of a client that are not answered yet: which to send next, and what a reply means.
+//! Tracks a client's outstanding requests, decides which to send next, and interprets replies.
 //!
 //! A *session* lets servers deduplicate retries: a write carries the session's id and a sequence
-//! number. The servers remember only the last reply of a session. So each write in flight has a
-//! session of its own, which it hands on to a later write.
+//! number. The servers remember only the last reply of a session. So each write in flight has its
+//! own session, which a later write reuses.
 
 use crate::connection::{Connection, Service};
 use crate::words::Words;

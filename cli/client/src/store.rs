@@ -27,11 +27,11 @@ pub struct Stat {
 }
 
 /// A client of the replicated key-value store: `--protocol kv`, or a `kv` agent. Clones share a
-/// connection, and have their requests in flight together.
+/// connection, and can send requests concurrently.
 ///
 /// Keys and values are arbitrary bytes, and a key must not be empty. Each read and write is
 /// linearizable; a scan may take several reads. A write is retried until it is answered or times
-/// out, in a client session that makes it take effect once.
+/// out. A client session deduplicates the retries, so that the write takes effect once.
 ///
 /// # Errors
 /// A call that fails had no effect, unless the code is [`ErrorCode::Uncertain`]. That code means
@@ -43,14 +43,14 @@ pub struct Store {
 }
 
 impl Store {
-    /// Returns a client of `--protocol kv`, which connects at its first call.
+    /// Creates a client for `--protocol kv`. The client connects on its first call.
     #[must_use]
     pub fn new(config: Config) -> Self {
         let pipeline = Pipeline::new(config, Service::Store(None));
         Self { pipeline }
     }
 
-    /// Returns a client of the `kv` agent with this name. A sharded one refuses leases, watches,
+    /// Creates a client for the `kv` agent with this name. A sharded agent refuses leases, watches,
     /// and transactions with several keys.
     ///
     /// # Errors
@@ -60,7 +60,7 @@ impl Store {
         Ok(Self { pipeline })
     }
 
-    /// Sets the timeout of each later call.
+    /// Sets the timeout for subsequent calls.
     pub fn set_timeout(&mut self, timeout: Duration) {
         self.pipeline.set_timeout(timeout);
     }
@@ -222,8 +222,8 @@ impl Store {
         }
     }
 
-    /// Returns the changes after a [revision](Self::revision) to keys that begin with `prefix`. The
-    /// watch has a connection of its own.
+    /// Watches the keys that begin with `prefix` for changes after the given
+    /// [revision](Self::revision). The watch uses a separate connection.
     #[must_use]
     pub fn watch(&self, prefix: impl AsRef<[u8]>, after: u64) -> Watch {
         Watch::new(self.pipeline.for_watcher(), prefix.as_ref(), after)
@@ -301,7 +301,7 @@ fn is_done(reply: &[u8]) -> Result<bool, Error> {
     }
 }
 
-/// The pairs of a [scan](Store::scan). It ends after an error.
+/// An iterator over the key-value pairs of a [scan](Store::scan). It ends after an error.
 #[derive(Debug)]
 #[must_use = "nothing is read until it is iterated"]
 pub struct Scan<'a> {

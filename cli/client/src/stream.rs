@@ -68,8 +68,8 @@ impl Stream {
         Ok(Self { socket, tunnel })
     }
 
-    /// Connects to a server. `timeout` limits the time for the connection, and again for the TLS
-    /// handshake. Reads and writes have no time limit.
+    /// Connects to a server. `timeout` applies separately to connecting and to the TLS handshake.
+    /// Reads and writes have no timeout.
     pub fn connect(server: SocketAddr, tls: Option<&Tls>, timeout: Duration) -> io::Result<Self> {
         let mut socket = Socket::connect(&server.to_string(), Instant::now() + timeout)?;
         socket.deadline = Some(Instant::now() + timeout);
@@ -106,13 +106,13 @@ impl Stream {
         Err(Error::new(ErrorCode::Unavailable, message))
     }
 
-    /// Returns the socket, for its timeouts.
+    /// Returns the underlying socket, so that you can set its timeouts.
     #[must_use]
     pub fn socket(&self) -> &TcpStream {
         &self.socket.stream
     }
 
-    /// Returns the server's id in its certificate, or `None` without TLS.
+    /// Returns the server's id from its certificate, or `None` without TLS.
     #[must_use]
     pub fn node(&self) -> Option<u32> {
         self.tunnel.as_ref().map(|tunnel| tunnel.node)

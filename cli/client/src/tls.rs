@@ -7,7 +7,8 @@ use chatroom_tls::{Credentials, Files, Holder, is_supported};
 use std::io::{self, ErrorKind, Read, Write};
 use std::path::Path;
 
-/// A client's credentials. It accepts only servers of the grid that its own certificate names.
+/// A client's TLS credentials. The client accepts only servers that belong to the grid named in the
+/// client's certificate.
 #[derive(Clone, Debug)]
 pub struct Tls {
     credentials: Credentials,
@@ -15,7 +16,7 @@ pub struct Tls {
 }
 
 impl Tls {
-    /// Reads a client's certificate, its key and the trusted authorities, all in PEM.
+    /// Reads a client's certificate, its key and the trusted CA certificates, all in PEM format.
     ///
     /// # Errors
     /// A file can't be used, or the processor lacks instructions that TLS requires.
@@ -41,7 +42,7 @@ impl Tls {
     /// of servers.
     ///
     /// # Errors
-    /// Their certificate names no grid.
+    /// The certificate does not name a grid.
     pub fn new(credentials: Credentials) -> Result<Self, Error> {
         let own = credentials.identity().map_err(|why| {
             Error::new(
@@ -62,7 +63,7 @@ impl Tls {
     /// Performs a handshake on a blocking socket. Returns the session and the server's id.
     ///
     /// # Errors
-    /// The socket fails, or the peer is no server of the grid.
+    /// The socket fails, or the peer is not a server of the grid.
     pub fn handshake(
         &self,
         socket: &mut (impl Read + Write),
@@ -79,7 +80,7 @@ impl Tls {
     }
 
     /// Returns the id of the server with which `tls` has completed a handshake. Fails if the peer
-    /// is no server of the grid.
+    /// is not a server of the grid.
     #[doc(hidden)]
     pub fn server_id(&self, tls: &ClientConnection) -> io::Result<u32> {
         let certificate = tls.peer_certificates().and_then(<[_]>::first);

@@ -39,8 +39,8 @@ impl Txn {
         self.require(" absent", &[key.as_ref()])
     }
 
-    /// Requires that a key was last written at this [revision](crate::Stat), or with 0 that it has
-    /// no value.
+    /// Requires that a key was last written at this [revision](crate::Stat). Revision 0 requires
+    /// that the key has no value.
     pub fn if_revision(self, key: impl AsRef<[u8]>, revision: u64) -> Self {
         self.require(" rev", &[key.as_ref()])
             .require(&format!(" {revision}"), &[])

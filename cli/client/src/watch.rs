@@ -1,4 +1,5 @@
-//! Watches the store for changes, by a subscription, or by long polling if the server has none.
+//! Watches the store for changes. Uses a subscription if the server supports it, and long polling
+//! otherwise.
 
 use crate::link::{Call, Link, Retry};
 use crate::words::{Words, command, frame};
@@ -28,13 +29,13 @@ pub struct Change {
     pub value: Option<Vec<u8>>,
 }
 
-/// The changes to keys with a prefix: in order, each once and without a gap, whichever servers
-/// fail.
+/// A stream of changes to the keys with a given prefix. Changes arrive in order, without duplicates
+/// or gaps, even when servers fail.
 ///
 /// The iterator blocks until the next change. It stays usable after
 /// [`Unavailable`](crate::ErrorCode::Unavailable), and ends after other errors.
 /// [`Expired`](crate::ErrorCode::Expired) means that the next revision was compacted, or that the
-/// store was restored or has lost its state: scan again, and start a new watch.
+/// store was restored or has lost its state. In that case, scan again, and start a new watch.
 #[derive(Debug)]
 pub struct Watch {
     link: Link,
@@ -63,9 +64,9 @@ impl Watch {
         }
     }
 
-    /// Returns the next changes, up to the end of a revision, or none if nothing changes for a
-    /// second. That wait does not count towards the client's timeout. A `kv` agent in a partly
-    /// upgraded grid can't wait, so there the call may return none sooner.
+    /// Returns the next changes, up to the end of a revision. Returns an empty list if nothing
+    /// changes for a second. That wait does not count towards the client's timeout. A `kv` agent in
+    /// a partly upgraded grid can't wait, so it may return an empty list sooner.
     pub fn poll(&mut self) -> Result<Vec<Change>, Error> {
         if self.received.len() > 0 {
             return Ok(self.received.by_ref().collect());
@@ -218,8 +219,9 @@ impl Watch {
         self.link.ask(call, &request, Retry::Freely).map(Some)
     }
 
-    /// Returns the revision up to which all changes were returned. Another watch can continue after
-    /// it, and then repeats the changes of a revision that was returned only in part.
+    /// Returns the latest revision up to which all changes have been returned. A new watch can
+    /// resume after this revision. If the next revision was only partly returned, the new watch
+    /// repeats those changes.
     #[must_use]
     pub fn revision(&self) -> u64 {
         let next = self.received.as_slice().first();

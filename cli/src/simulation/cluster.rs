@@ -1,4 +1,4 @@
-//! What a property can see of a run.
+//! The view of a run that is passed to properties.
 
 use chatroom_core::{Node, Protocol};
 use chatroom_sim::names::Host;

@@ -1,7 +1,7 @@
 //! Decides whether correct servers must have recovered by the end of a run.
 //!
 //! Shrinking removes restarts and repairs, and moves the end of the run. The deadline therefore
-//! follows from what happens in the run, and not from the generator's timetable.
+//! follows from what happens in the run, and not from the generator's schedule.
 
 use chatroom_machine::{Duration, Instant};
 use chatroom_sim::observer::Event;

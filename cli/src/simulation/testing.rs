@@ -20,12 +20,13 @@ use std::time::Duration;
 const FAILURES: &str = "sim-failures";
 
 impl<P: Protocol + 'static> Simulation<P> {
-    /// Runs one simulation for each seed, and asserts that none violates a property. Warns on
-    /// standard error of what could not be judged, and of common mistakes in the protocol.
+    /// Runs one simulation for each seed, and asserts that none violates a property. Prints
+    /// warnings to standard error about anything that could not be checked, and about common
+    /// mistakes in the protocol.
     ///
     /// # Panics
-    /// If there are no seeds, or with the report of the first violation. Its shrunk plan is saved in
-    /// the folder `sim-failures`.
+    /// If there are no seeds, or if a run violates a property. The panic message is then the report
+    /// of the first violation, and the shrunk plan is saved in the `sim-failures` directory.
     #[track_caller]
     pub fn assert_passes(&self, profile: Profile, seeds: Range<u64>) {
         assert!(!seeds.is_empty(), "the range {seeds:?} has no seed");
@@ -49,10 +50,11 @@ impl<P: Protocol + 'static> Simulation<P> {
     }
 
     /// Asserts that a saved plan, such as `include_str!("old-bug.plan")`, violates no property.
-    /// Warns on standard error of what could not be judged.
+    /// Prints warnings to standard error about anything that could not be checked.
     ///
     /// # Panics
-    /// If `plan` is not a valid plan, or with the report of its violation.
+    /// If `plan` is not a valid plan, or if it violates a property. The panic message is then the
+    /// report of the violation.
     #[track_caller]
     pub fn assert_plan_passes(&self, plan: &str) {
         let no_shrinking = Budget {

@@ -1,4 +1,4 @@
-//! What an entity waits for, and what it has done lately.
+//! An entity's pending work and recent activity.
 
 use super::Error;
 use chatroom_entity_protocol::activity as protocol;
@@ -8,23 +8,24 @@ use std::time::{Duration, SystemTime};
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Pending {
-    /// Continues the list after this entry.
+    /// The cursor for continuing the list after this entry.
     pub cursor: String,
     /// `timer`, `date`, `schedule`, `send` or `task`.
     pub kind: String,
-    /// The name by which its entity can cancel it, or else its id.
+    /// The name by which the entity can cancel this entry, or its id if it has no name.
     pub name: String,
     /// The handler of a timer, `TYPE.HANDLER` of a send, or the function of a task.
     pub target: String,
-    /// The milliseconds of log time until it is due or, if negative, since it has begun.
+    /// The time until this entry is due, in milliseconds of log time (the shard's clock). A
+    /// negative value is the time since it began.
     pub due_in: Option<i64>,
     /// The date at which it is due.
     pub date: Option<SystemTime>,
-    /// More for people, such as a schedule's rule or why a task's last attempt has failed.
+    /// Human-readable details, such as a schedule's rule or why a task's last attempt failed.
     pub detail: String,
 }
 
-/// A run of a handler or task that has ended.
+/// A finished run of a handler or task.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Run {
@@ -36,7 +37,7 @@ pub struct Run {
     pub entity_type: String,
     /// The entity's key.
     pub key: String,
-    /// What has caused it, such as `client`, `entity`, `timer`, `callback` or `task`.
+    /// What triggered the run, such as `client`, `entity`, `timer`, `callback` or `task`.
     pub origin: String,
     /// The handler, or a task's function.
     pub handler: String,
@@ -46,9 +47,9 @@ pub struct Run {
     pub reason: String,
     /// The call's caller, or empty.
     pub caller: String,
-    /// The call's W3C `traceparent`, whose parent is the span of the call that has caused it.
+    /// The call's W3C `traceparent`, whose parent is the span of the call that caused this one.
     pub traceparent: String,
-    /// The id of its own span.
+    /// The id of this run's span.
     pub span: String,
 }
 

@@ -11,14 +11,14 @@ use std::time::{Duration, Instant};
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Entities {
-    /// Removes all that the servers keep of one key, and waits up to `timeout` until their files no
-    /// longer hold it. Needs the role `admin`.
+    /// Removes all data that the servers store for one key, and waits up to `timeout` until the
+    /// data is gone from their files. Requires the `admin` role.
     ///
-    /// Returns the ids of the servers that are down or cut off, which erase it when they return.
-    /// Copies in other entities and in earlier backups remain.
+    /// Returns the ids of the servers that are down or unreachable. Those servers erase the data
+    /// when they come back. Copies in other entities and in earlier backups remain.
     ///
     /// # Errors
-    /// [`Code::Uncertain`] if the erasure may have begun, but is not complete. It is safe to repeat.
+    /// [`Code::Uncertain`] if the erasure may have begun, but is not complete. It is safe to retry.
     pub fn erase(
         &self,
         entity_type: &str,
@@ -28,8 +28,8 @@ impl Entities {
         self.erase_all(entity_type, &[key], timeout, &mut |_| {})
     }
 
-    /// Returns whether each key has a state, items, events, pending work or dead letters. It serves
-    /// Chatroom's own commands, and is no stable interface.
+    /// Returns whether each key has a state, items, events, pending work or dead letters. This is
+    /// for Chatroom's own commands, and is not a stable interface.
     #[doc(hidden)]
     pub fn exist(&self, entity_type: &str, keys: &[&str]) -> Result<Vec<bool>, Error> {
         let show = |key: &str| Request::operation(entity_type, key, Operation::Show);
@@ -53,9 +53,9 @@ impl Entities {
         summaries.iter().zip(&pages).map(exists).collect()
     }
 
-    /// Like [`Self::erase`], with one rewrite of the files for all keys. Calls `explain`
-    /// whenever other servers wait for disk space. It serves Chatroom's own commands, and is no
-    /// stable interface.
+    /// Like [`Self::erase`], but rewrites the files only once for all keys. Calls `explain`
+    /// whenever a different set of servers is waiting for disk space. This is for Chatroom's own
+    /// commands, and is not a stable interface.
     #[doc(hidden)]
     pub fn erase_all(
         &self,

@@ -77,8 +77,8 @@ impl Code {
     }
 }
 
-/// Why a request failed. It had no effect, unless the code is [`Code::Uncertain`], or a handler
-/// committed and deferred its reply.
+/// Why a request failed. The request had no effect, unless the code is [`Code::Uncertain`], or a
+/// handler committed and deferred its reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Error {

@@ -1,27 +1,28 @@
-//! What to find among the entities of a type, and a page of the answer.
+//! Queries over the entities of a type, and their paginated results.
 
 use super::request::name;
 use super::{Code, Error};
 use chatroom_entity_protocol::find as protocol;
 use chatroom_entity_protocol::read::Direction;
 
-/// How an indexed field is compared with a value. A field that is `null` meets only `Equal`.
+/// How an indexed field is compared with a value. A field that is `null` matches only `Equal`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Comparison {
-    /// It equals this value, or that of another `Equal` for the same field.
+    /// The field equals the value. If a field has several `Equal` conditions, any of them may
+    /// match.
     Equal,
-    /// It is below the value.
+    /// The field is less than the value.
     Below,
-    /// It is at most the value.
+    /// The field is less than or equal to the value.
     AtMost,
-    /// It is above the value.
+    /// The field is greater than the value.
     Above,
-    /// It is at least the value.
+    /// The field is greater than or equal to the value.
     AtLeast,
 }
 
-/// Which keys [`Entities::find`](super::Entities::find) returns.
+/// A query for [`Entities::find`](super::Entities::find).
 ///
 /// ```
 /// use chatroom_client::entities::{Comparison, Find};
@@ -45,7 +46,7 @@ impl Default for Find {
 }
 
 impl Find {
-    /// Asks for the first 100 keys, in their own order.
+    /// Creates a query for the first 100 keys, sorted by key.
     #[must_use]
     pub const fn new() -> Self {
         Self {
@@ -57,7 +58,7 @@ impl Find {
         }
     }
 
-    /// Adds a condition on an indexed field. `json` has no tabs and line breaks.
+    /// Adds a condition on an indexed field. `json` must not contain tabs or line breaks.
     #[must_use]
     pub fn filter(mut self, field: &str, comparison: Comparison, json: &str) -> Self {
         let comparison = match comparison {
@@ -79,21 +80,21 @@ impl Find {
         self
     }
 
-    /// Begins at the end of the order.
+    /// Sorts in descending order.
     #[must_use]
     pub const fn descending(mut self) -> Self {
         self.direction = Direction::Descending;
         self
     }
 
-    /// Sets the most keys on a page, from 1 to 1,000.
+    /// Sets the maximum number of keys per page, from 1 to 1,000.
     #[must_use]
     pub const fn limit(mut self, limit: usize) -> Self {
         self.limit = limit;
         self
     }
 
-    /// Continues at the [`Page::next`] of the same search.
+    /// Continues from a [`Page::next`] cursor that the same query returned.
     #[must_use]
     pub fn after(mut self, cursor: &str) -> Self {
         self.after = cursor.into();
@@ -136,12 +137,13 @@ pub(super) fn one_field(what: &str, text: &str) -> Result<(), Error> {
     Ok(())
 }
 
-/// Some of the keys that were found. Pages are no snapshot: an entity that changes between two of
-/// them may be on both, or on neither.
+/// One page of matching keys. Pages do not form a snapshot: an entity that changes between two
+/// requests may appear on both pages, or on neither.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Page {
-    /// The keys. Servers limit their work for a page, so even an empty one need not be the last.
+    /// The keys. Servers limit the work that they do per page, so even an empty page may be
+    /// followed by more.
     pub keys: Vec<String>,
     /// The cursor for [`Find::after`], unless this is the last page.
     pub next: Option<String>,

@@ -4,7 +4,8 @@ use super::threads::Started;
 use super::{Entities, Error, Request};
 use chatroom_entity_protocol::import::{Imported, Part};
 
-/// A part that is on its way. It is repeated until it has a reply, or the client is dropped.
+/// A part of an import that is in flight. It is retried until a reply arrives or the client is
+/// dropped.
 #[derive(Debug)]
 pub struct Importing<'a> {
     client: &'a Entities,
@@ -23,8 +24,8 @@ impl Importing<'_> {
 }
 
 impl Entities {
-    /// Sends a part of an entity, and does not wait. It serves Chatroom's own commands, and is no
-    /// stable interface.
+    /// Sends a part of an entity without waiting for the reply. This is for Chatroom's own
+    /// commands, and is not a stable interface.
     #[doc(hidden)]
     pub fn import(
         &self,

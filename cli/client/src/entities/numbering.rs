@@ -1,8 +1,8 @@
 //! The client ids and sequence numbers by which servers deduplicate calls.
 //!
-//! Servers keep a client's results from its oldest open call onwards. With a single client id, one
-//! slow call would make them keep the results of all later calls. So a session has several ids,
-//! called lanes, and uses the first lane whose open calls span less than a window.
+//! Servers keep a client's results from its oldest outstanding call onwards. With a single client
+//! id, one slow call would make them keep the results of all later calls. So a session has several
+//! ids, called lanes, and uses the first lane whose outstanding calls span less than a window.
 
 use chatroom_entity_protocol::{CallId, ClientCall, Invocation};
 use std::collections::BTreeSet;

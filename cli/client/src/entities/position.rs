@@ -1,17 +1,19 @@
-//! A subscriber's place in the events of an entity.
+//! A subscriber's position in an entity's event stream.
 
 use super::reply::{numbered, parse_page};
 use super::{Code, Error, Event};
 use std::fmt;
 use std::str::FromStr;
 
-/// A place in the events of an entity. Unlike a bare number it names its history, so a subscriber
-/// that continues there gets the next event or [`Code::Expired`], even from a new grid.
+/// A position in an entity's event stream. Unlike a bare event number, it also identifies the
+/// history that the number belongs to. A subscriber that resumes from a position therefore gets
+/// either the next event or [`Code::Expired`], even if the grid has been replaced.
 ///
-/// To store a position, convert it to text, which is `NUMBER@HISTORY`, and parse that.
+/// To store a position, convert it to a string of the form `NUMBER@HISTORY`. Parse the string to
+/// restore it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Position {
-    /// The number of the last event before this place, or 0.
+    /// The number of the last event before this position, or 0.
     pub number: u64,
     /// Empty until a server has named it.
     history: String,

@@ -43,15 +43,15 @@ pub struct Summary {
     pub reason: String,
     /// The number of dead letters.
     pub dead_letters: u64,
-    /// Each map that has items, with their number.
+    /// The name and item count of each non-empty map.
     pub maps: Vec<(String, u64)>,
 }
 
-/// A send, timer or callback that has failed with nobody to tell.
+/// A send, timer or callback that failed, and had no caller to report the error to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DeadLetter {
-    /// Identifies it among those of its entity. Later ones have higher numbers.
+    /// Identifies the dead letter within its entity. Later dead letters have higher numbers.
     pub number: u64,
     /// The log time since the failure.
     pub age: Duration,

@@ -12,7 +12,7 @@ use chatroom_entity_protocol::{
 };
 use std::time::Duration;
 
-/// How long a server holds a request for events while there are none.
+/// How long a server waits for new events before it answers a long poll.
 pub const EVENTS_WAIT: Duration = limits::EVENTS_WAIT;
 /// The maximum size of a call's arguments, in bytes.
 pub const MAX_ARGUMENTS: usize = MAX_PAYLOAD;
@@ -27,7 +27,7 @@ pub enum Filter {
     Busy,
     /// The keys whose status is `retrying` or `parked`, each with that status.
     Stuck,
-    /// The keys that have dead letters, each with their number.
+    /// The keys that have dead letters, each with its count of dead letters.
     Dead,
 }
 
@@ -81,7 +81,7 @@ pub(super) const NO_NUMBERS: Numbers = Numbers {
     last: None,
 };
 
-/// A valid request that has no tag yet. It owns what a [`protocol::Request`] borrows.
+/// A valid request that has no tag yet. This is the owned form of a [`protocol::Request`].
 #[derive(Debug)]
 pub struct Request {
     pub(super) kind: Kind,
@@ -169,7 +169,8 @@ impl Request {
         Self::entity(Kind::Idempotent, entity_type, key, operation)
     }
 
-    /// Creates a call whose reply comes once it is in its mailbox. `id` is its idempotency key.
+    /// Creates a call that is acknowledged as soon as it is in the entity's mailbox. `id` is the
+    /// call's idempotency key.
     pub fn submit(
         entity_type: &str,
         key: &str,
@@ -181,8 +182,8 @@ impl Request {
         Self::entity(Kind::Idempotent, entity_type, key, operation)
     }
 
-    /// Creates a request for the result of the call with the idempotency key `id`. Unless it
-    /// `waits`, its outcome is empty while that call is pending.
+    /// Creates a request for the result of the call with the idempotency key `id`. If `waits` is
+    /// false, the outcome is empty while that call is pending.
     pub fn result(entity_type: &str, key: &str, id: &str, waits: bool) -> Result<Self, Error> {
         let id = name("idempotency key", id)?;
         let operation = OwnedOperation::Result { id, waits };
@@ -201,7 +202,7 @@ impl Request {
         Ok(self)
     }
 
-    /// Creates a request for a page of the keys whose states meet conditions.
+    /// Creates a request for a page of the keys whose states match the query.
     pub fn find(entity_type: &str, find: Find) -> Result<Self, Error> {
         find.check()?;
         let entity_type = name("type", entity_type)?;
@@ -277,7 +278,8 @@ impl Request {
         Ok(Self::new(Kind::Read, body))
     }
 
-    /// Creates a request for the events above `after` or, without it, for the last event's number.
+    /// Creates a request for the events with numbers above `after`. If `after` is not given,
+    /// requests the last event's number instead.
     pub fn events(entity_type: &str, key: &str, after: Option<u64>) -> Result<Self, Error> {
         let operation = OwnedOperation::Events {
             after: after.map_or(After::Now, After::Event),

@@ -1,9 +1,10 @@
 //! Multiplexing, failure detection, failover and retries, as a state machine without I/O.
 //!
-//! New requests go to the *current* server. A request that a server can't serve goes on to the next
-//! one alone, on a further connection, so it never interrupts the others. The current server changes
-//! if its connection fails, or if another has served what it could not. Once the first server passes
-//! a health check, it is the current one again, so that clients spread as they were configured.
+//! New requests go to the *current* server. If a server can't serve a request, only that request
+//! moves to the next server, over a separate connection, so other requests are not interrupted. The
+//! session switches servers if the current server's connection fails, or if another server has
+//! served a request that the current one could not. Once the first configured server passes a
+//! health check, it becomes current again, so that clients stay distributed as configured.
 
 mod link;
 #[cfg(test)]
@@ -26,7 +27,7 @@ use std::mem;
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-/// The maximum number of open requests. Further ones fail with `Full`.
+/// The maximum number of outstanding requests. Further requests fail with `Full`.
 pub const MAX_OPEN: usize = limits::MAX_OPEN / 2;
 /// The connection is replaced once the server owes this many replies, since a server limits the
 /// open requests and can cancel only queries.
@@ -47,7 +48,7 @@ const SWITCH_INTERVAL: Duration = Duration::from_secs(1);
 const HEALTH_INTERVAL: Duration = Duration::from_secs(5);
 const HEALTH_TAG: &str = "health";
 
-/// Returns how long before the end of its time `limit` to call [`Session::stop_retries`].
+/// Returns how long before a request's timeout `limit` expires to call [`Session::stop_retries`].
 #[must_use]
 pub fn notice(limit: Duration) -> Duration {
     Duration::from_millis(250).min(limit / 10)
@@ -160,8 +161,8 @@ impl<W> Open<W> {
     }
 }
 
-/// A client's open requests, and the state of its connections. Each request has a waiter `W`,
-/// which gets its outcome. A request is retried until its owner abandons it.
+/// A client's outstanding requests, and the state of its connections. Each request has a waiter
+/// `W`, which receives the request's outcome. A request is retried until its owner abandons it.
 #[derive(Debug)]
 pub struct Session<W> {
     config: Config,
@@ -250,8 +251,9 @@ impl<W> Session<W> {
         Ok(self.last_tag)
     }
 
-    /// Lets a call whose attempts had no effect end as `Unavailable`. A server holds a query for its
-    /// pause, and only the reply to that tells it from a call which may take effect.
+    /// Stops retrying a call whose attempts have had no effect, so that it can fail as
+    /// `Unavailable`. A server holds a query while it pauses between attempts, and only the
+    /// server's reply distinguishes such a query from a call that may still take effect.
     pub fn stop_retries(&mut self, tag: u64) {
         if let Some(open) = self.open.get_mut(&tag)
             && open.kind == Kind::Idempotent
@@ -263,8 +265,8 @@ impl<W> Session<W> {
         }
     }
 
-    /// Stops retrying a request, and delivers the error that it has exceeded its time `limit`. Does
-    /// nothing if the request has its outcome.
+    /// Stops retrying a request, and delivers an error saying that its timeout `limit` has expired.
+    /// Does nothing if the request has already completed.
     pub fn abandon(&mut self, tag: u64, limit: Duration) {
         if let Some(open) = self.open.get(&tag) {
             if open.kind == Kind::Idempotent && !open.is_ending {
@@ -286,7 +288,7 @@ impl<W> Session<W> {
     }
 
     /// Returns whether a server's last `Step::Wait` must end early. Any call that changes the
-    /// session can cause that, also one for another server.
+    /// session can cause this, even a call for another server.
     #[must_use]
     pub fn wants_poll(&self, server: usize) -> bool {
         self.links[server].wants_poll(self.io_timeout())
@@ -381,8 +383,8 @@ impl<W> Session<W> {
         batch
     }
 
-    /// Handles the result of a read from the connection of a server's last `Step::Dial`, where no
-    /// bytes mean its end. Returns whether to go on reading.
+    /// Handles the result of a read from the connection of a server's last `Step::Dial`. An empty
+    /// read means the end of the stream. Returns whether to keep reading.
     pub fn receive(&mut self, server: usize, now: Instant, read: io::Result<&[u8]>) -> bool {
         if self.links[server].is_down() {
             return false;
@@ -535,7 +537,8 @@ impl<W> Session<W> {
         Ok(())
     }
 
-    /// Gives up the connection of a server's last `Step::Dial`, and moves its requests to the next.
+    /// Abandons the connection of a server's last `Step::Dial`, and moves its requests to the next
+    /// server.
     pub fn fail(&mut self, server: usize, now: Instant, error: Error) {
         let count = self.servers();
         let next = (server + 1) % count;

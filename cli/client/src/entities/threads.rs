@@ -1,6 +1,5 @@
 //! Runs a session on blocking sockets: for each server in use, one thread dials and writes, and
-//! another reads. Callers do no I/O, so a server that hangs can't hold them beyond
-//! their time limits.
+//! another reads. Callers do no I/O, so a server that hangs can't block them beyond their timeouts.
 
 use super::request::Request;
 use super::session::{Dial, Outcome, Session, Step, notice};
