@@ -1,7 +1,7 @@
 //! Finds the field that a `serde(alias)` belongs to.
 //!
-//! Derived code reveals that only in its error for an object that has both names. It passes the
-//! field to the error's constructor, so an error type of our own can keep it.
+//! Derived code reveals the field only in the error for an object that has both names. It passes
+//! the field to the error's constructor, so a custom error type can capture it.
 
 use crate::json::{Json, NULL, Object};
 use serde::de::value::StrDeserializer;

@@ -23,7 +23,7 @@ pub struct App {
 }
 
 impl App {
-    /// Returns an application without types.
+    /// Creates an empty application.
     pub fn new() -> Self {
         Self::default()
     }
@@ -31,7 +31,7 @@ impl App {
     /// Adds an entity type.
     ///
     /// # Panics
-    /// Panics if the name is taken or the declaration is wrong, for example if
+    /// Panics if the name is taken or the declaration is invalid, for example if
     /// [`Entity::INTERNAL`] names a handler that does not exist.
     #[track_caller]
     pub fn entity<E: Entity>(mut self) -> Self {
@@ -42,10 +42,10 @@ impl App {
         self
     }
 
-    /// Adds a type of task.
+    /// Adds a task type.
     ///
     /// # Panics
-    /// Panics if the name is taken or the declaration is wrong.
+    /// Panics if the name is taken or the declaration is invalid.
     #[track_caller]
     pub fn task<T: Task>(mut self) -> Self {
         match Function::of::<T>().map(|function| self.registry.functions.insert(T::NAME, function))
@@ -56,11 +56,12 @@ impl App {
         }
     }
 
-    /// Sets the hook that decides about each call, subscription and `find` at the HTTP gateway.
+    /// Sets the hook that authorizes each call, subscription and `find` at the HTTP gateway.
     ///
-    /// It returns the [caller](crate::Context::caller), which is not empty. [`Error::retry`] says
-    /// that it can't decide now, and the request gets the status 503. Any other error or a panic
-    /// refuses the request, and only the reason of [`Error::refused`] reaches the client.
+    /// The hook returns the [caller](crate::Context::caller), which must not be empty. If it can't
+    /// decide right now, it returns [`Error::retry`], and the request gets status 503. Any other
+    /// error or a panic rejects the request. The client is told the reason only for
+    /// [`Error::refused`].
     ///
     /// # Panics
     /// Panics if the application has a hook already.
@@ -74,8 +75,8 @@ impl App {
         self
     }
 
-    /// Describes the arguments of `E`'s handlers in `/openapi.json`, which otherwise has only their
-    /// names. It needs the feature `schemars`.
+    /// Describes the arguments of `E`'s handlers in `/openapi.json`, which otherwise lists only
+    /// their names. Requires the `schemars` feature.
     ///
     /// Derive `JsonSchema` for the enum of calls, whose doc comments are included. Replies have no
     /// declared type, and so no schema.
@@ -91,8 +92,8 @@ impl App {
         self
     }
 
-    /// Adds a check of each stored state of type `E`. It gets the key and the state, and reports a
-    /// violation by panicking, as `assert!` does.
+    /// Adds a check for every stored state of type `E`. The check receives the key and the state,
+    /// and reports a violation by panicking, as `assert!` does.
     ///
     /// # Panics
     /// Panics unless `E` has been added with [`App::entity`].
@@ -103,16 +104,17 @@ impl App {
         self
     }
 
-    /// Adds a check of all entities together, which runs once no call is pending. It reports a
-    /// violation by panicking, as `assert!` does.
+    /// Adds a check across all entities, which runs once no call is pending. It reports a violation
+    /// by panicking, as `assert!` does.
     pub fn at_rest(mut self, name: &str, check: impl Fn(&World<'_>) + 'static) -> Self {
         self.simulation.add_at_rest(name, check);
         self
     }
 
     /// Accepts a warning of `chatroom test`, so that `--deny-warnings` lets it pass. The report
-    /// prints what to pass here, such as `"renamed-field:Order.total"`. A type in place of the field
-    /// covers all its fields, and a name alone covers all subjects. An unknown name fails the test.
+    /// prints what to pass here, such as `"renamed-field:Order.total"`. Omit the field to cover all
+    /// fields of the type, or pass only the warning's name to cover every occurrence. An unknown
+    /// name fails the test.
     pub fn accept_warning(mut self, warning: &str) -> Self {
         self.simulation.accepted.push(warning.to_owned());
         self
@@ -129,11 +131,11 @@ impl App {
         self
     }
 
-    /// Adds a kind of client that waits for the results of its calls, and for time to pass. Several
-    /// run at once, beside the [workload](Self::workload) and in place of generated calls.
+    /// Adds a simulated client that can await the results of its calls, and sleep. Several sessions
+    /// run concurrently, alongside the [workload](Self::workload) and instead of generated calls.
     ///
-    /// An error only ends that client, and a panic is a violation called `name`. `script` may await
-    /// only the methods of [`Session`], one at a time or joined.
+    /// An error only ends that session, while a panic is reported as a violation called `name`.
+    /// `script` may await only the methods of [`Session`], one at a time or joined.
     ///
     /// `script` is an async closure, as in `async |client, random| { … }`, and needs no runtime.
     ///
@@ -149,10 +151,10 @@ impl App {
         self
     }
 
-    /// Replaces the outside service `S`.
+    /// Mocks the external service `S`.
     ///
-    /// `Memory` is what the service remembers, or `()`. Each simulated run begins with its default,
-    /// mocks with the same type share it, and [`World::memory`] shows it to invariants.
+    /// `Memory` is the mock's state, or `()`. It is reset to its default for each simulated run,
+    /// and shared by all mocks that use the same type. Invariants read it with [`World::memory`].
     pub fn mock<S: Service, Memory: Default + 'static>(
         mut self,
         mock: impl Fn(S, &mut Memory, &mut Random) -> Result<S::Response> + 'static,
@@ -161,8 +163,9 @@ impl App {
         self
     }
 
-    /// Handles calls for the `chatroom run` or `chatroom test` that started this process, and
-    /// exits when it disconnects. If neither started it, prints how to do so and exits with 2.
+    /// Handles calls for the `chatroom run` or `chatroom test` that started this process, and exits
+    /// when that parent disconnects. If the process was started any other way, prints instructions
+    /// and exits with status 2.
     pub fn run(self) -> ! {
         if self.registry.types.is_empty() {
             worker::exit(Err(Error::failed(

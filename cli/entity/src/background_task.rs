@@ -1,5 +1,5 @@
-//! Outside work that runs beside its entity. Applications call it a task, and the protocol a
-//! background task.
+//! External work that runs concurrently with its entity. The public API calls this a task, and the
+//! protocol calls it a background task.
 
 use crate::call::Call;
 use crate::guard::Guard;
@@ -16,7 +16,7 @@ use std::any::TypeId;
 use std::cell::Cell;
 use std::time::Duration;
 
-/// Outside work of seconds or hours, during which its entity handles other calls.
+/// External work that may take seconds or hours, while its entity keeps handling other calls.
 ///
 /// The type is a struct whose named fields are the arguments. List it in
 /// [`App::task`](crate::App::task), and start it with [`Context::start`](crate::Context::start).
@@ -30,20 +30,21 @@ pub trait Task: Serialize + DeserializeOwned + 'static {
     /// How long an attempt may take before it is cancelled.
     const TIMEOUT: Duration = Duration::from_secs(600);
 
-    /// The pause after the first failed attempt. It doubles with each further one, to ten minutes.
+    /// The delay before the first retry. It doubles after each failure, up to ten minutes.
     const BACKOFF: Duration = Duration::from_secs(1);
 
-    /// How many tasks of this type run at a time, on all servers together.
+    /// How many tasks of this type may run concurrently, across all servers.
     const CONCURRENCY: u32 = 100;
 
-    /// What the callback gets. A value without a JSON form of at most 256 KiB fails the task at once.
+    /// The value that the callback receives. Unless it serializes to at most 256 KiB of JSON, the
+    /// task fails immediately.
     type Output: Serialize;
 
-    /// Makes one attempt. Give outside services [`TaskContext::id`] as an idempotency key.
+    /// Runs one attempt. Pass [`TaskContext::id`] to external services as an idempotency key.
     ///
     /// # Errors
-    /// [`Error::refused`] ends the task, and [`Error::retry`] repeats the attempt without counting
-    /// it. Any other error, or a panic, ends the attempt.
+    /// [`Error::refused`] ends the task, and [`Error::retry`] retries without using up an attempt.
+    /// Any other error, or a panic, ends the attempt.
     fn run(self, task: &mut TaskContext<'_>) -> Result<Self::Output>;
 }
 
@@ -98,19 +99,19 @@ impl<'a> TaskContext<'a> {
         self.task.id
     }
 
-    /// Returns the number of this attempt, from 1.
+    /// Returns the number of this attempt, starting at 1.
     #[must_use]
     pub fn attempt(&self) -> u32 {
         self.attempt.number.try_into().unwrap_or(u32::MAX)
     }
 
-    /// Returns the key of the entity that has started the task.
+    /// Returns the key of the entity that started the task.
     #[must_use]
     pub fn key(&self) -> &'a str {
         self.attempt.owner
     }
 
-    /// Returns the [caller](crate::Context::caller) of the call that has started the task.
+    /// Returns the [caller](crate::Context::caller) of the call that started the task.
     #[must_use]
     pub fn caller(&self) -> &'a str {
         self.task.lineage.caller
@@ -122,10 +123,11 @@ impl<'a> TaskContext<'a> {
         self.task.lineage.trace
     }
 
-    /// Publishes an event of the task's entity at once. It stays if the attempt fails.
+    /// Immediately publishes an event on the task's entity. The event remains if the attempt fails.
     ///
     /// # Errors
-    /// The attempt is cancelled, or the event has no JSON form of at most 256 KiB.
+    /// Fails if the attempt is cancelled, or the event can't be serialized to at most 256 KiB of
+    /// JSON.
     pub fn emit(&self, event: impl Serialize) -> Result<()> {
         self.sleep(Duration::ZERO)?;
         let event = effect::payload("the event", &to_json("the event", event)?)?;
@@ -133,17 +135,17 @@ impl<'a> TaskContext<'a> {
         Ok(())
     }
 
-    /// Returns whether the attempt must stop, because its entity has cancelled the task, its time
-    /// is up, or its server is lost. Nothing interrupts a thread, so ask between steps.
+    /// Returns whether the attempt must stop because it was cancelled by its entity, timed out, or
+    /// lost its server. Threads are never interrupted, so check this between steps.
     #[must_use]
     pub fn is_cancelled(&self) -> bool {
         self.supervisor.wait_for_cancel(Duration::ZERO)
     }
 
-    /// Waits, except in a test.
+    /// Sleeps for the given time. In a test, returns without waiting.
     ///
     /// # Errors
-    /// [`ErrorKind::Cancelled`], as soon as the attempt is cancelled.
+    /// Returns [`ErrorKind::Cancelled`] as soon as the attempt is cancelled.
     pub fn sleep(&self, time: Duration) -> Result<()> {
         self.slept.set(self.slept.get().saturating_add(time));
         if self.supervisor.wait_for_cancel(time) {
@@ -152,7 +154,7 @@ impl<'a> TaskContext<'a> {
         Ok(())
     }
 
-    /// Calls an outside service, or its mock in a test.
+    /// Calls an external service, or its mock in a test.
     ///
     /// # Errors
     /// Returns the service's error.

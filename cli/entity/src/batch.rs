@@ -1,8 +1,8 @@
-//! Runs the calls of a task in a row, each as if those before it had committed.
+//! Runs a batch of calls in sequence, each as if the earlier calls had committed.
 //!
-//! Each call is an ordinary run. Only its [`Source`] differs: that adds the changes of the earlier
-//! calls to what the server answers. Where that would be costly or wrong, the read fails. The call
-//! then asks for a retry, which ends the batch before it.
+//! Each call is an ordinary run, except that its [`Source`] overlays the earlier calls' changes on
+//! the server's responses. Where that would be expensive or incorrect, the read fails. The call
+//! then asks for a retry, and the batch ends before that call.
 
 use crate::reader::Source;
 use crate::task::{self, Ending, Failure, Registry};

@@ -19,22 +19,23 @@ use std::marker::PhantomData;
 use std::sync::{Arc, Mutex};
 use std::vec;
 
-/// A client of entities. Threads and clones share one connection.
+/// A client for entities. Threads and clones share one connection.
 ///
-/// If a server fails, the client repeats its open calls at another until the [`Config`]'s timeout,
-/// and each takes effect once.
+/// If a server fails, the client retries pending calls on another server until the [`Config`]'s
+/// timeout expires. Each call takes effect only once.
 #[derive(Clone, Debug)]
 pub struct Entities(untyped::Entities);
 
 impl Entities {
-    /// Creates a client, which connects at its first request.
+    /// Creates a client, which connects on its first request.
     #[must_use]
     pub fn new(config: Config) -> Self {
         Self(untyped::Entities::new(config))
     }
 
-    /// Returns a client that calls on behalf of a user, whom this program has authenticated.
-    /// Handlers get the [caller](crate::Context::caller), and each has its own idempotency keys.
+    /// Returns a client that calls on behalf of a user whom this program has authenticated.
+    /// Handlers get the [caller](crate::Context::caller), and each caller has its own idempotency
+    /// keys.
     #[must_use]
     pub fn with_caller(&self, caller: &str) -> Self {
         Self(self.0.with_caller(caller))
@@ -46,12 +47,12 @@ impl Entities {
         Self(self.0.with_traceparent(traceparent))
     }
 
-    /// Begins a search among the entities of type `E`.
+    /// Starts a search over the entities of type `E`.
     pub fn find<E: Entity>(&self) -> Search {
         Search::new(self.0.clone(), E::NAME)
     }
 
-    /// Returns the keys of type `E` that have a state, in order. It ends after an error.
+    /// Returns the keys of type `E` that have a state, in order. Iteration ends after an error.
     pub fn keys<E: Entity>(&self) -> impl Iterator<Item = Result<String, Error>> + use<E> {
         let client = self.0.clone();
         search::paged(move |after| {
@@ -62,7 +63,7 @@ impl Entities {
         })
     }
 
-    /// Refers to the entity of type `E` with this key, without contacting a server.
+    /// Returns a handle to the entity of type `E` with this key, without contacting a server.
     #[must_use]
     pub fn get<E: Entity>(&self, key: &str) -> Ref<E> {
         Ref {
@@ -98,7 +99,7 @@ pub struct Ref<E> {
 }
 
 impl<E: Entity> Ref<E> {
-    /// Calls a handler, and reads its reply as a `T`.
+    /// Calls a handler, and deserializes its reply as a `T`.
     ///
     /// # Errors
     /// The call had no effect, unless the code is [`Code::Uncertain`] or the handler had deferred
@@ -107,8 +108,9 @@ impl<E: Entity> Ref<E> {
         self.request(&call, None)
     }
 
-    /// Calls a handler so that any process can safely repeat the call. Calls of this entity with
-    /// the same idempotency key take effect once, for 24 hours after the last attempt.
+    /// Calls a handler so that any process can safely retry the call. Calls to this entity with the
+    /// same idempotency key take effect only once. The key is remembered for 24 hours after the
+    /// last attempt.
     ///
     /// # Errors
     /// The errors of [`Ref::call`], and [`Code::Rejected`] if the key was used for a different call.
@@ -120,8 +122,8 @@ impl<E: Entity> Ref<E> {
         self.request(&call, Some(idempotency_key))
     }
 
-    /// Returns as soon as a call is durable, with an id for [`Ref::result`]. That is the
-    /// idempotency key, if one is given.
+    /// Starts a call, and returns an id for [`Ref::result`] as soon as the call is durable. If you
+    /// pass an idempotency key, that key is the id.
     ///
     /// # Errors
     /// The call will not run, unless the code is [`Code::Uncertain`].
@@ -136,7 +138,7 @@ impl<E: Entity> Ref<E> {
     ///
     /// # Errors
     /// The errors of [`Ref::call`], and [`Code::Expired`] if there is no such call, or the type's
-    /// retention has passed.
+    /// retention period has passed.
     pub fn result<T: DeserializeOwned>(&self, id: &str) -> Result<T, Error> {
         parse_reply(&self.client.result(E::NAME, &self.key, id)?)
     }
@@ -147,8 +149,8 @@ impl<E: Entity> Ref<E> {
         reply.as_deref().map(parse_reply).transpose()
     }
 
-    /// Returns the stored state, if there is one, without running a handler. Its maps can't be
-    /// read: call a query for that.
+    /// Returns the stored state, if there is one, without running a handler. The returned state's
+    /// maps can't be read; use a query instead.
     ///
     /// # Errors
     /// [`Code::Invalid`] if this code can't read the state.
@@ -167,7 +169,7 @@ impl<E: Entity> Ref<E> {
         }
     }
 
-    /// Follows the events above the number `after`, where 0 begins at the oldest retained event.
+    /// Subscribes to the events after number `after`. Pass 0 to start at the oldest retained event.
     #[must_use]
     pub fn events<T: DeserializeOwned>(&self, after: u64) -> Events<T> {
         let start = self.start.lock().ok().and_then(|mut start| start.take());
@@ -175,7 +177,7 @@ impl<E: Entity> Ref<E> {
         self.events_from(start.unwrap_or_else(|| after.into()))
     }
 
-    /// Follows the events after a position, which [`Events::position`] has returned.
+    /// Subscribes to the events after a position returned by [`Events::position`].
     #[must_use]
     pub fn events_from<T: DeserializeOwned>(&self, position: Position) -> Events<T> {
         Events {
@@ -253,9 +255,9 @@ fn parse_reply<T: DeserializeOwned>(reply: &str) -> Result<T, Error> {
 
 /// An endless iterator over an entity's events, each with its number, in order and without gaps.
 ///
-/// It waits for each event, and can be continued after an error. An event that is not a `T` yields
-/// [`Code::Invalid`] in its place. [`Code::Expired`] is permanent: the next event is not retained,
-/// or the type was restored or has lost its state.
+/// Iterating blocks until the next event, and can continue after an error. An event that is not a
+/// `T` yields [`Code::Invalid`] in its place. [`Code::Expired`] is permanent: the next event is not
+/// retained, or the type was restored from a backup or has lost its state.
 #[derive(Debug)]
 pub struct Events<T> {
     client: untyped::Entities,
@@ -268,7 +270,7 @@ pub struct Events<T> {
 }
 
 impl<T> Events<T> {
-    /// Returns the position after the events that were returned.
+    /// Returns the position just after the events returned so far.
     #[must_use]
     pub fn position(&self) -> Position {
         let mut position = self.position.clone();

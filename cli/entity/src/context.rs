@@ -47,7 +47,7 @@ pub struct Context<'a, E> {
 
 /// A request to something outside the application, which tests replace with a mock.
 pub trait Service: 'static {
-    /// What the service answers.
+    /// The service's response.
     type Response;
 
     /// Makes the real request. Handlers reach it through [`Context::call`], and tasks through
@@ -93,21 +93,21 @@ impl<'a, E: Entity> Context<'a, E> {
     }
 
     /// Returns the call's unique id. Unless [`Entity::IO`] is false, it is the same each time the
-    /// handler runs for this call, so outside services can use it as an idempotency key.
+    /// handler runs for this call, so external services can use it as an idempotency key.
     #[must_use]
     pub fn id(&self) -> &'a str {
         self.task.id
     }
 
-    /// Returns the time at which the call was accepted, by the clock of the replicated log. That
-    /// clock stands still during an outage, so it does not tell the time of day.
+    /// Returns the time at which the call was accepted, according to the clock of the replicated
+    /// log. That clock stands still during an outage, so it does not tell the time of day.
     #[must_use]
     pub fn now(&self) -> Duration {
         self.now
     }
 
-    /// Returns the date at which this call's timer was due, or else at which this run began.
-    /// Unlike the system's clock, it is simulated in tests.
+    /// Returns the date at which this call's timer was due or, without a timer, at which this run
+    /// began. Unlike the system clock, this date is simulated in tests.
     #[must_use]
     pub fn date(&self) -> SystemTime {
         schedule::from_millis(self.date)
@@ -122,8 +122,8 @@ impl<'a, E: Entity> Context<'a, E> {
 
     /// Returns the call's W3C `traceparent`, or `""`. Make it the parent of the handler's span.
     ///
-    /// This crate makes no spans itself. If the client gave no trace, a server has begun one, and
-    /// its parent is a span that nobody reports.
+    /// This crate creates no spans itself. If the client supplied no trace, a server starts one,
+    /// with a parent span that is never reported.
     #[must_use]
     pub fn traceparent(&self) -> &'a str {
         self.task.lineage.trace
@@ -167,13 +167,13 @@ impl<'a, E: Entity> Context<'a, E> {
         (receiver.check)(call)
     }
 
-    /// Sends one line of text along a route of the grid's file to an agent, such as a key-value
-    /// store. A callback gets the agent's reply as a `Result<String>`.
+    /// Sends one line of text to an agent, such as a key-value store, over a route defined in the
+    /// grid file. A callback gets the agent's reply as a `Result<String>`.
     pub fn ask(&mut self, route: &str, message: &str) -> Sent<'_, E> {
         self.sent(effect::ask(route, message))
     }
 
-    /// Starts a task after this call has committed. The entity goes on handling calls meanwhile.
+    /// Starts a task after this call has committed. The entity keeps handling calls meanwhile.
     pub fn start<T: background_task::Task>(&mut self, task: T) -> Started<'_, E, T> {
         let effect = self.registry.function::<T>().and_then(|function| {
             self.functions.push(function);
@@ -196,13 +196,15 @@ impl<'a, E: Entity> Context<'a, E> {
         self.exact_delays.push(delay);
     }
 
-    /// Like [`Context::set_timer`], for a date. An outage before the date does not delay it.
+    /// Like [`Context::set_timer`], but fires at a date. An earlier outage does not delay the
+    /// timer.
     pub fn at(&mut self, name: &str, date: SystemTime, call: E::Call) {
         self.timer(name, Ok(Due::At(schedule::to_millis(date))), &call);
     }
 
-    /// Like [`Context::at`], for each date of a schedule until it is cancelled. Dates missed in an
-    /// outage fire once. The same schedule and call under the same name change nothing.
+    /// Like [`Context::at`], but fires on a schedule until cancelled. If dates are missed during an
+    /// outage, the timer fires once for all of them. Setting the same schedule and call under the
+    /// same name again has no effect.
     pub fn every(&mut self, name: &str, schedule: impl Into<Schedule>, call: E::Call) {
         self.timer(
             name,
@@ -237,27 +239,27 @@ impl<'a, E: Entity> Context<'a, E> {
     }
 
     /// Returns up to `limit` of this entity's retained events above the number `after`, each with
-    /// its number. Those of this call, and those before a deletion, are not among them.
+    /// its number. This excludes the current call's events, and any from before a deletion.
     ///
     /// # Errors
-    /// The server does not answer, or an event is not a `T`.
+    /// Fails if the server does not answer, or an event is not a `T`.
     pub fn events<T: DeserializeOwned>(&self, after: u64, limit: usize) -> Result<Vec<(u64, T)>> {
         self.reader.events(after, limit)
     }
 
-    /// Like [`Context::events`], for the latest events, of which the oldest comes first.
+    /// Like [`Context::events`], but returns the most recent events, oldest first.
     pub fn last_events<T: DeserializeOwned>(&self, limit: usize) -> Result<Vec<(u64, T)>> {
         let after = self.reader.last_event()?.saturating_sub(limit as u64);
         self.events(after, limit)
     }
 
     /// Removes this entity's state, maps and timers when the call ends, and fails the deferred
-    /// calls that have no reply by then. Its sends and tasks go on.
+    /// calls that have no reply by then. The entity's sends and tasks continue.
     ///
-    /// Setting a timer or changing the state afterwards fails the call in tests, which find a
-    /// change by running the handler again. Under a server, the worker logs a warning.
-    /// There, the timer is discarded, and the warning comes once for each handler that changes a
-    /// field and deletes, in either order. A field that ends at its default does not count.
+    /// Do not set a timer or change the state afterwards. In tests, either mistake fails the call;
+    /// tests detect a change by running the handler again. In production, the worker logs a
+    /// warning, and the timer is discarded. The worker warns once for each handler that both
+    /// changes a field and deletes, in either order, unless the field ends up at its default.
     pub fn delete(&mut self) {
         self.deletions += 1;
         if self.rerun == Some(Rerun::UntilDelete(self.deletions)) {
@@ -286,14 +288,14 @@ impl<'a, E: Entity> Context<'a, E> {
             .push(effect::refusal(token, &reason.to_string()));
     }
 
-    /// Calls an outside service at once, or its mock in a test. Unlike an effect, the request
+    /// Calls an external service immediately, or its mock in a test. Unlike an effect, the request
     /// happens each time the handler runs, and is not undone if the handler fails.
     ///
     /// # Errors
     /// Returns the service's error.
     ///
     /// # Panics
-    /// Panics in a test that has no mock for `S`, or if [`Entity::IO`] is false there.
+    /// In a test, panics if there is no mock for `S`, or if [`Entity::IO`] is false.
     #[track_caller]
     pub fn call<S: Service>(&mut self, request: S) -> Result<S::Response> {
         if self.rerun.is_some() {

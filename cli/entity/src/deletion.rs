@@ -1,9 +1,9 @@
-//! Reports a change of the state after `ctx.delete()`, which discards it.
+//! Reports a state change made after `ctx.delete()`, since such a change is discarded.
 //!
-//! A change before `delete` is ordinary, as when the last use of a voucher is counted. But the
-//! handler has borrowed the state, so `delete` can't look at it, and one run does not show which
+//! A change before `delete` is normal, as when the last use of a voucher is counted. But the
+//! handler has borrowed the state, so `delete` can't inspect it, and one run does not show which
 //! came first. A test therefore runs the handler again, stops it at its last `delete`, and fails
-//! the call if the state is not yet the final one. Under a server that would repeat the handler's
+//! the call if the state is not yet the final one. In production that would repeat the handler's
 //! I/O, so the worker logs what is discarded instead.
 
 use crate::json::Object;

@@ -7,7 +7,7 @@ use serde::de::DeserializeOwned;
 
 /// The state of one key, and the code that handles its calls.
 ///
-/// The type must be a struct with named fields. A key that has no state yet begins with
+/// The type must be a struct with named fields. A key that has no state yet starts from
 /// [`Default`], which also supplies the fields that a stored state lacks. Stored fields that the
 /// struct lacks are kept, so old and new code can overlap during a deploy.
 ///
@@ -16,61 +16,63 @@ use serde::de::DeserializeOwned;
 ///
 /// # Values
 ///
-/// States, arguments, replies and events are JSON. Each state, item and argument is read back
-/// before it leaves its writer. The call fails, and names the field, if a value is unreadable,
-/// turns into another struct of an untagged enum, or has a flattened key that is taken, such as a
-/// state's `$version`. So does a stored value that would change with every write. Any other
-/// difference logs a warning, since a type may normalize on purpose.
+/// States, arguments, replies and events are JSON. Each state, item and argument is deserialized
+/// again as a check before it is stored or sent. The call fails, naming the field, if a value can't
+/// be deserialized, comes back as a different struct of an untagged enum, or has a flattened key
+/// that collides with another, such as a state's `$version`. The call also fails if a stored value
+/// would change with every write. Any other difference logs a warning, since a type may normalize
+/// on purpose.
 ///
 /// **The comparison sees only what `Serialize` writes.** It misses a `serde(skip)` field, a
 /// serializer that masks or rounds, and untagged variants with the same content.
 ///
 /// - A map such as an `IndexMap` keeps its order. A `HashMap`, a `HashSet` and a `Value` are
 ///   sorted.
-/// - An infinite float or a NaN in a state or an argument fails the call, also inside an `Option`.
-///   In a reply or an event it fails in tests; a server's worker writes `null` and logs a warning.
-///   Only `json!` hides one, by making it null itself.
-/// - `Some(None)` or `Some(())` in a state or an argument is read back as `None`. So the call fails
-///   in tests, and a server's worker or a client logs a warning.
-/// - An `f32` has its shortest digits, so `price=19.99` finds it.
-/// - An integer must fit into 64 bits. An argument `5.0` may stand for one, below 2<sup>53</sup>.
-/// - A default that varies, such as a random token, is stored by the first successful call that is
-///   no query. A default counts as varying once the worker has seen two values, so read a date or a
-///   process id in a handler instead.
+/// - An infinite float or a NaN in a state or an argument fails the call, even inside an `Option`.
+///   In a reply or an event it fails in tests; in production, the worker writes `null` and logs a
+///   warning. Only `json!` escapes this check, because it converts such a float to null itself.
+/// - `Some(None)` or `Some(())` in a state or an argument is read back as `None`, so the call fails
+///   in tests. In production, the worker or client logs a warning.
+/// - An `f32` is written in its shortest decimal form, so `price=19.99` finds it.
+/// - An integer must fit into 64 bits. An argument such as `5.0` is accepted as an integer if it is
+///   below 2<sup>53</sup>.
+/// - A default that varies, such as a random token, is stored by the first successful call other
+///   than a query. A default is recognized as varying only once the worker has seen two different
+///   values, so read a date or a process id in a handler instead.
 /// - A client's unknown fields are rejected, except inside a type with `serde(flatten)` or
 ///   `serde(tag)`.
 pub trait Entity: Default + Serialize + DeserializeOwned + 'static {
     /// The name under which clients call this type and servers store its states.
     const NAME: &'static str;
 
-    /// The handlers that clients may not call, under their serialized names. Every callback must
-    /// be listed, since a client could otherwise forge its result.
+    /// The serialized names of the handlers that clients may not call. Every callback must be
+    /// listed, since a client could otherwise forge its result.
     const INTERNAL: &'static [&'static str] = &[];
 
-    /// The handlers that only read, under their serialized names. A client's call of one is not
-    /// logged, and does not wait for the entity's other calls. Any change or effect fails it.
+    /// The serialized names of the read-only handlers. A client's query bypasses the replicated
+    /// log, and does not wait for the entity's other calls. Any change or effect fails the query.
     const QUERIES: &'static [&'static str] = &[];
 
     /// The fields by which clients can find entities of this type. With an index, the HTTP gateway
     /// also lists the type's keys.
     const INDEXES: &'static [Index] = &[];
 
-    /// Whether handlers may leave a trace besides their effects, such as a request to a
-    /// [`Service`](crate::Service), a file or a sleep. If not, servers run a key's calls in batches
-    /// and ahead of the log, and may discard any run.
+    /// Whether handlers may do I/O, such as calling a [`Service`](crate::Service), using a file or
+    /// sleeping. If false, servers run a key's calls in batches and speculatively, ahead of the
+    /// log, and may discard any run.
     ///
     /// This covers [`Entity::upgrade`] too. Tests check only one part of this promise: a `ctx.call`
     /// of any `Service` violates `no-io` under `chatroom test`, and panics in a `Harness`. **Files,
-    /// sockets, programs and sleeps that a handler uses directly are not noticed.**
+    /// sockets, programs and sleeps that a handler uses directly are not detected.**
     const IO: bool = true;
 
-    /// The version of the state's format. Raise it and implement [`Entity::upgrade`] when older
+    /// The version of the state's format. Increase it and implement [`Entity::upgrade`] when older
     /// code would misread the state. Calls wait while only older code is running.
     const VERSION: u32 = 1;
 
-    /// The version of the items of each [`LazyMap`](crate::LazyMap) whose version is above 1, under
-    /// its serialized name. Raise it and implement [`Entity::upgrade_item`] when older code would
-    /// misread an item. A call of older code waits if it reads such an item.
+    /// The item version of each [`LazyMap`](crate::LazyMap) above version 1, by the map's
+    /// serialized name. Increase the version and implement [`Entity::upgrade_item`] when older code
+    /// would misread an item. If older code reads such an item, its call waits.
     const ITEM_VERSIONS: &'static [(&'static str, u32)] = &[];
 
     /// An enum in serde's default representation. Each variant is a *handler*, and its named
@@ -80,8 +82,8 @@ pub trait Entity: Default + Serialize + DeserializeOwned + 'static {
     /// Handles one call. The changed state, the reply and the effects requested through `ctx`
     /// commit together.
     ///
-    /// It may block, which delays only this key. It may also run several times for a call, of
-    /// which one run takes effect, so give outside services [`Context::id`] as an idempotency key.
+    /// A handler may block, which delays only this key. It may also run several times for one call.
+    /// Only one run commits, so pass [`Context::id`] to external services as an idempotency key.
     ///
     /// Threads are reused, so a `thread_local!`, like a `static`, is shared between keys. A panic
     /// is logged with its key and backtrace. A stack overflow, or a panic under `panic = "abort"`,
@@ -102,7 +104,7 @@ pub trait Entity: Default + Serialize + DeserializeOwned + 'static {
     }
 
     /// Converts an item of `map` from `version` to `version + 1`. It runs whenever a call reads an
-    /// older item, until one inserts it again. By default it changes nothing.
+    /// older item, until a call inserts that item again. By default it changes nothing.
     ///
     /// # Errors
     /// After an error or a panic, the call is retried until corrected code is deployed.
@@ -120,7 +122,7 @@ pub struct Reply(pub(crate) Json);
 /// after [`Context::defer`].
 ///
 /// # Errors
-/// Fails if `value` has no JSON form, such as a map with tuples as keys.
+/// Fails if `value` can't be serialized to JSON, such as a map with tuples as keys.
 pub fn reply(value: impl Serialize) -> Result<Reply> {
     Json::typed("the reply", value).map(Reply)
 }

@@ -1,4 +1,4 @@
-//! Why a call has no result.
+//! The errors that a call can end with.
 
 use chatroom_entity_protocol::{Code, Outcome};
 use serde::de::DeserializeOwned;
@@ -8,8 +8,8 @@ use std::fmt::{self, Display};
 /// The result of a handler, which is also what a callback receives.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// Why a call failed. It had no effect, unless its handler committed and deferred its reply. A
-/// failed task may have had its effect, as may whatever was cancelled or has timed out.
+/// The reason a call failed. The call had no effect, unless its handler committed and deferred the
+/// reply. A failed task may have taken effect, as may work that was cancelled or timed out.
 ///
 /// `?` turns any standard error into one of the kind [`ErrorKind::Failed`]. To allow that
 /// conversion, this type does not implement [`std::error::Error`] itself.
@@ -50,7 +50,7 @@ pub enum ErrorKind {
     NotFound,
     /// The call can't run now and will be retried. Callers never receive this kind.
     Retry,
-    /// The entity has cancelled its send or task, or has used its name again.
+    /// The entity cancelled the send or task, or reused its name.
     Cancelled,
     /// A send, or the last attempt of a task, has taken too long.
     Timeout,
@@ -118,8 +118,8 @@ impl Error {
         Self::new(ErrorKind::Failed, reason)
     }
 
-    /// Runs the call again after a pause that doubles from 100 ms to 10 s. The caller and the
-    /// key's later calls wait.
+    /// Retries the call after a delay that starts at 100 ms and doubles up to 10 s. The caller and
+    /// later calls to the same key wait.
     #[must_use]
     pub fn retry(reason: impl Display) -> Self {
         Self::new(ErrorKind::Retry, reason)
@@ -131,7 +131,7 @@ impl Error {
         self.kind
     }
 
-    /// Returns the explanation for people.
+    /// Returns the human-readable explanation.
     #[must_use]
     pub fn reason(&self) -> &str {
         &self.reason

@@ -1,4 +1,4 @@
-//! The hook that decides about each request to the HTTP gateway.
+//! The hook that authorizes each request to the HTTP gateway.
 
 use crate::call::Call;
 use crate::json::Json;
@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 
 pub(crate) type Hook = Box<dyn Fn(&Request) -> Result<String> + Send + Sync>;
 
-/// A request to the HTTP gateway, as [the hook](crate::App::authorize) sees it. What does not
-/// apply to its action is empty. To test a hook, fill in the fields of the default.
+/// A request to the HTTP gateway, as [the hook](crate::App::authorize) sees it. Fields that do not
+/// apply to the action are empty. To test a hook, start from the default value and fill in fields.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -22,13 +22,13 @@ pub struct Request {
     /// The entity's key.
     #[serde(deserialize_with = "or_empty")]
     pub key: String,
-    /// The handler as the client has spelled it, which may be a `serde(alias)`.
+    /// The handler's name as the client spelled it, which may be a `serde(alias)`.
     #[serde(deserialize_with = "or_empty")]
     pub handler: String,
     /// A call's arguments, which have not been checked.
     #[serde(deserialize_with = "or_empty")]
     pub arguments: Map<String, Value>,
-    /// The value of each field that a `find` compares with exactly one.
+    /// For a `find`, the fields that must equal one specific value, each with that value.
     #[serde(rename = "where", deserialize_with = "or_empty")]
     pub conditions: Map<String, Value>,
     /// The HTTP headers, with names in lower case.
@@ -48,7 +48,7 @@ pub enum Action {
     /// To call a handler.
     #[default]
     Call,
-    /// To fetch the result of a call that it has started.
+    /// To fetch the result of a call that the client started earlier.
     Result,
     /// To follow an entity's events.
     Events,
@@ -63,7 +63,7 @@ fn or_empty<'de, D: Deserializer<'de>, T: Default + Deserialize<'de>>(
 }
 
 impl Request {
-    /// Returns the header with this name, in any case.
+    /// Returns the header with this name, ignoring case.
     #[must_use]
     pub fn header(&self, name: &str) -> Option<&str> {
         let value = self.headers.get(&name.to_ascii_lowercase());
@@ -77,7 +77,7 @@ impl Request {
         cookies.find_map(|cookie| cookie.trim().strip_prefix(name)?.strip_prefix('='))
     }
 
-    /// Returns the call, if this is a valid one of a public handler of `E`.
+    /// Returns the call, if this request is a valid call to a public handler of `E`.
     #[must_use]
     pub fn call<E: Entity>(&self) -> Option<E::Call> {
         if self.action != Action::Call || self.entity_type != E::NAME {

@@ -2,7 +2,7 @@
 
 use chatroom_entity_protocol::find::Collation;
 
-/// A field of the state by which clients can find entities, under its serialized name.
+/// A state field by which clients can find entities, identified by its serialized name.
 ///
 /// Servers read the field from the stored JSON, where it must be null, a boolean, a number or a
 /// string. The constructor says how its values are ordered.
@@ -27,8 +27,8 @@ impl Index {
         Self { field, collation }
     }
 
-    /// For dates in RFC 3339, as `jiff`, `chrono` and `time` can write them. A `SystemTime` is an
-    /// object to serde, and can't be indexed.
+    /// For dates in RFC 3339 format, which `jiff`, `chrono` and `time` can write. A `SystemTime`
+    /// serializes as an object, and can't be indexed.
     #[must_use]
     pub const fn instant(field: &'static str) -> Self {
         let collation = Collation::Instant;

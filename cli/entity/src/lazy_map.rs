@@ -1,4 +1,4 @@
-//! A field of a state whose items are stored one by one.
+//! A state field whose items are stored individually.
 
 pub(crate) mod field;
 pub(crate) mod items;
@@ -21,12 +21,12 @@ use std::ops::RangeBounds;
 /// An ordered map that does not count towards the size of its entity's state. A call reads only
 /// the items that it asks for, sees its own changes, and commits them with its other effects.
 ///
-/// It must be a field of the entity itself, and its items are stored under that field's name. A
-/// key has 1 to 256 bytes without control characters. Keys are in the order of [`str`]. To
-/// change the type of its values, see [`Entity::ITEM_VERSIONS`](crate::Entity::ITEM_VERSIONS).
+/// The map must be a field of the entity itself, and its items are stored under that field's name.
+/// A key has 1 to 256 bytes without control characters. Keys are ordered like [`str`]. To change
+/// the type of the values, see [`Entity::ITEM_VERSIONS`](crate::Entity::ITEM_VERSIONS).
 ///
 /// A method that reads fails with [`Error::retry`] if the server does not answer, or if an item is
-/// not a `V`. Pass that on with `?`. Serializing the map, as in a reply, reads all of it.
+/// not a `V`. Propagate the error with `?`. Serializing the map, as in a reply, reads all of it.
 ///
 /// The field can't be renamed. If it was a `BTreeMap<String, V>` before, its items move into the
 /// map with the next call. Unlike a state, a rewritten item loses the fields that `V` does not
@@ -47,7 +47,7 @@ impl<V: Serialize + DeserializeOwned> LazyMap<V> {
     /// Adds or replaces an item, without reading it.
     ///
     /// # Errors
-    /// The key is invalid, or the value has no JSON form of at most 256 KiB.
+    /// Fails if the key is invalid, or the value can't be serialized to at most 256 KiB of JSON.
     pub fn insert(&mut self, key: &str, value: V) -> Result<()> {
         self.note_use();
         let key = effect::name("the item's key", key)?;
@@ -66,12 +66,12 @@ impl<V: Serialize + DeserializeOwned> LazyMap<V> {
         self.items.remove(key);
     }
 
-    /// Removes all items, without reading them. So does assigning the default.
+    /// Removes all items, without reading them. Assigning the default value does the same.
     pub fn clear(&mut self) {
         self.items = Items::default();
     }
 
-    /// Returns the number of items. It reads those that this call has changed, and no others.
+    /// Returns the number of items. Reads only the items that this call has changed.
     pub fn len(&self) -> Result<u64> {
         self.items.count()
     }
@@ -81,7 +81,7 @@ impl<V: Serialize + DeserializeOwned> LazyMap<V> {
         Ok(self.len()? == 0)
     }
 
-    /// Returns all items in order, reading them page by page. It ends after a failed read.
+    /// Returns all items in order, reading them page by page. Iteration ends after a failed read.
     #[must_use]
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = Result<(String, V)>> {
         self.range(..)

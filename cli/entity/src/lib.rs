@@ -1,9 +1,9 @@
 //! Durable entities in Rust.
 //!
-//! An *entity* is a small state with a type and a key, such as the account of `ann`. Servers store
-//! and replicate the state, and hand the entity's calls, one at a time, to your program. Implement
-//! [`Entity`] for each type, list the types in an [`App`], and start the executable with
-//! `chatroom run`.
+//! An *entity* is a small durable object with a type and a key, such as the account of `ann`.
+//! Servers store and replicate its state, and hand the entity's calls, one at a time, to your
+//! program. Implement [`Entity`] for each type, list the types in an [`App`], and start the
+//! executable with `chatroom run`.
 //!
 //! ```no_run
 //! use chatroom_entity::{App, Context, Entity, Reply, Result, reply};
@@ -36,8 +36,8 @@
 //! App::new().entity::<Counter>().run()
 //! ```
 //!
-//! A [`Task`] is slow outside work, and a [`LazyMap`] a field with many items. [`testing`] has unit
-//! tests and simulations.
+//! Use a [`Task`] for slow external work, and a [`LazyMap`] for a field with many items. The
+//! [`testing`] module supports unit tests and simulations.
 //!
 //! | feature | adds |
 //! | --- | --- |

@@ -1,7 +1,8 @@
 //! Describes an application to its supervisor.
 //!
-//! The crate with the manifest's types also brings a calendar, which a program without schedules
-//! should not have to build. So this writes plain JSON, and a test reads it into those types.
+//! The crate with the manifest's types also pulls in a calendar library, which a program without
+//! schedules should not have to build. This module therefore writes plain JSON, and a test reads it
+//! into those types.
 
 #[cfg(feature = "schemars")]
 pub(crate) mod schemas;

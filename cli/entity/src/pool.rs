@@ -1,8 +1,8 @@
 //! A thread pool in which a blocked job does not delay the others.
 //!
-//! The last idle thread starts a spare one before it takes a job. So the pool grows with the number
-//! of jobs that run at once, and a burst of short jobs needs few threads. If it can't start one, it
-//! declines the job, which would otherwise make the next ones wait.
+//! The last idle thread starts a spare thread before it takes a job. The pool therefore grows with
+//! the number of concurrent jobs, and a burst of short jobs needs few threads. If no spare can be
+//! started, the job is declined, because it would otherwise delay later jobs.
 
 use chatroom_entity_protocol::limits::MAX_WINDOW;
 use std::collections::VecDeque;

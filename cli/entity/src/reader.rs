@@ -1,4 +1,4 @@
-//! Reads what a task does not bring along: the items of its entity's maps, and its events.
+//! Fetches the data that is not sent with a task: the entity's map items and events.
 
 use crate::{Error, Result};
 use chatroom_entity_protocol::limits::MAX_PAGE;

@@ -1,11 +1,11 @@
-//! The dates at which a timer fires again and again, in milliseconds since 1970.
+//! The dates at which a recurring timer fires, in milliseconds since 1970.
 
 use crate::{Error, Result, effect};
 use chatroom_entity_protocol::dates;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// The dates of [`Context::every`](crate::Context::every). A [`Duration`] of at least a second
-/// converts into an interval, which counts from the call.
+/// When a timer set with [`Context::every`](crate::Context::every) fires. A [`Duration`] of at
+/// least one second converts into a fixed interval, measured from the call.
 #[derive(Clone, Debug)]
 pub struct Schedule {
     rule: String,
@@ -13,9 +13,9 @@ pub struct Schedule {
 }
 
 impl Schedule {
-    /// The dates of a cron expression such as `0 9 * * MON-FRI`, in a time zone such as `UTC` or
-    /// `Europe/Berlin`. With six fields, the first is the second. It needs the default feature
-    /// `cron`, which checks both.
+    /// Creates a schedule from a cron expression such as `0 9 * * MON-FRI`, in a time zone such as
+    /// `UTC` or `Europe/Berlin`. If there are six fields, the first gives the seconds. Requires the
+    /// default feature `cron`, which validates the expression and the zone.
     #[cfg(feature = "cron")]
     #[must_use]
     pub fn cron(expression: &str, zone: &str) -> Self {

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 /// A message from an entity of type `E`. Its result is discarded unless you call [`Sent::then`].
 ///
-/// A message to an agent has no name, delay or timeout: any of them fails the call.
+/// Setting a name, delay or timeout on a message to an agent fails the call.
 pub struct Sent<'a, E> {
     effect: &'a mut Result<String>,
     guard: Guard<'a>,
@@ -39,14 +39,14 @@ impl<'a, E: Entity> Sent<'a, E> {
         self.amend(effect::name("the name", name).map(Amendment::Name))
     }
 
-    /// Lets the send leave only after this time.
+    /// Delays the send by the given time.
     pub fn delay(self, delay: Duration) -> Self {
         self.amend(Ok(Amendment::Delay(effect::millis(delay))))
     }
 
-    /// Gives the callback [`ErrorKind::Timeout`](crate::ErrorKind::Timeout) if no result has come
-    /// this long after the send has left. The receiver may still handle the call. Without a
-    /// callback, this fails the call.
+    /// Gives the callback [`ErrorKind::Timeout`](crate::ErrorKind::Timeout) if no result arrives
+    /// within this time of sending. The receiver may still handle the call. Setting a timeout
+    /// without a callback fails the sender's call.
     pub fn timeout(self, timeout: Duration) -> Self {
         self.amend(Ok(Amendment::Timeout(effect::millis(timeout))))
     }
@@ -54,8 +54,8 @@ impl<'a, E: Entity> Sent<'a, E> {
     /// Delivers the result to a handler of the sender: `.then(|result| Call::Paid { result, amount })`.
     ///
     /// The handler must be listed in [`Entity::INTERNAL`] and have a field named `result`. The
-    /// closure runs at once with a placeholder, so it should only build the variant. The variant's
-    /// other fields, up to 4 KiB of JSON, are stored until the result arrives.
+    /// closure runs immediately with a placeholder, so it should only build the variant. The
+    /// variant's other fields, up to 4 KiB of JSON, are stored until the result arrives.
     pub fn then<T>(self, callback: impl FnOnce(Result<T>) -> E::Call) {
         let call = callback(Err(Error::failed("the result has not arrived yet")));
         match encode_callback::<E>(&call, self.guard) {
@@ -101,12 +101,12 @@ impl<'a, E: Entity, T: Task> Started<'a, E, T> {
         Self::new(self.sent.name(name), self.id)
     }
 
-    /// Lets the first attempt begin only after this time.
+    /// Delays the first attempt by the given time.
     pub fn delay(self, delay: Duration) -> Self {
         Self::new(self.sent.delay(delay), self.id)
     }
 
-    /// Delivers the result like [`Sent::then`], once no attempt runs any more.
+    /// Delivers the result like [`Sent::then`], after all attempts have stopped.
     pub fn then(self, callback: impl FnOnce(Result<T::Output>) -> E::Call) {
         self.sent.then(callback);
     }

@@ -1,4 +1,4 @@
-//! Reads and writes states so that old and new code can take turns on them.
+//! Reads and writes states so that old and new code can alternate on the same state.
 //!
 //! A stored field is *unknown* if it is absent when the freshly read struct is serialized again.
 //! Such fields are copied into the new state.

@@ -1,7 +1,7 @@
 //! Unit tests of handlers, and simulations of a whole application under faults.
 //!
 //! A [`Harness`] runs one entity without a server. [`simulate`] runs `chatroom test`, which checks
-//! the invariants of an [`App`](crate::App) while servers crash and calls are repeated. A
+//! the invariants of an [`App`](crate::App) while servers crash and calls are retried. A
 //! [`Rehearsal`] does so across a deploy, or from a backup.
 
 mod generator;
@@ -30,7 +30,7 @@ use std::time::Duration;
 /// nothing; [`Rehearsal::run`] shows the summary.
 ///
 /// In a file under `tests/`, `env!("CARGO_BIN_EXE_name")` gives the executable. The program
-/// `chatroom` is taken from the variable `CHATROOM_TEST_BINARY`, or else from `PATH`.
+/// `chatroom` is taken from the environment variable `CHATROOM_TEST_BINARY`, or else from `PATH`.
 ///
 /// # Panics
 /// Panics with the simulator's report if it finds a violation or can't run.
@@ -47,42 +47,42 @@ pub fn simulate(executable: impl AsRef<Path>, seeds: u64) {
 /// rehearsal.backup("shop.backup").run(100);
 /// ```
 ///
-/// Two executables run in two processes, which limits the test:
+/// The two executables run in separate processes, which limits the test:
 ///
 /// - **Each version has its own mocks, with their own memory.** If the new code repeats a request
-///   of the old, its mock takes that for the first one, and may answer differently. So the test
-///   can't see that a deploy has changed an idempotency key. Where both versions must get the same
-///   answer, compute it from the request alone.
-/// - An `at_rest` invariant that fails after it has read `world.memory` is *set aside*: it is no
-///   violation, and the summary warns of it. Keep such checks in invariants of their own.
-/// - `world.calls` leaves out the calls that the enum can't read. If one of them has succeeded at
-///   the other version, an invariant that has read that type's calls is set aside in the same way.
+///   that the old code made, the new mock sees it for the first time, and may answer differently.
+///   The test therefore can't detect that a deploy has changed an idempotency key. Where both
+///   versions must get the same answer, compute it from the request alone.
+/// - An `at_rest` invariant that fails after it has read `world.memory` is *set aside*: the summary
+///   shows a warning instead of a violation. Keep such checks in separate invariants.
+/// - `world.calls` omits calls that the enum can't deserialize. If such a call succeeded on the
+///   other version, an invariant that has read that type's calls is set aside in the same way.
 ///
 /// Every stored state is read, but an item of a `LazyMap` only when a handler or an invariant asks
-/// for it. So let an invariant iterate over a map whose values have changed their type.
+/// for it. If a map's value type has changed, add an invariant that iterates over the map.
 #[derive(Debug)]
 #[must_use = "a rehearsal does nothing until `run` is called"]
 pub struct Rehearsal(Command);
 
 impl Rehearsal {
-    /// Takes the executable of the new version.
+    /// Creates a rehearsal for the new version's executable.
     pub fn new(executable: impl AsRef<Path>) -> Self {
         let program = env::var_os("CHATROOM_TEST_BINARY").filter(|path| !path.is_empty());
         let command = Command::new(program.unwrap_or_else(|| "chatroom".into()));
         Self(command).with("test").with(executable.as_ref())
     }
 
-    /// Begins each run with the executable that is deployed now, as `--old` does.
+    /// Starts each run with the currently deployed executable, as `--old` does.
     pub fn old(self, executable: impl AsRef<Path>) -> Self {
         self.with("--old").with(executable.as_ref())
     }
 
-    /// Also goes back to the old version, as `--rollback` does.
+    /// Also rolls back to the old version, as `--rollback` does.
     pub fn rollback(self) -> Self {
         self.with("--rollback")
     }
 
-    /// Begins each run with entities of a backup, as `--from` does.
+    /// Starts each run with entities from a backup, as `--from` does.
     pub fn backup(self, file: impl AsRef<Path>) -> Self {
         self.with("--from").with(file.as_ref())
     }

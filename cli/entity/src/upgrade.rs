@@ -1,4 +1,4 @@
-//! Brings a stored state or item to the version of this code.
+//! Upgrades a stored state or item to the version of this code.
 
 use crate::json::Json;
 use crate::{Error, Result, Value};

@@ -27,7 +27,8 @@ impl Search {
         }
     }
 
-    /// Adds a condition. All must hold, except that one `Equal` for each field is enough.
+    /// Adds a condition. All conditions must hold, except that several `Equal` conditions on the
+    /// same field are alternatives.
     pub fn filter(mut self, field: &str, comparison: Comparison, value: impl Serialize) -> Self {
         self.find = match spellings(field, comparison, value) {
             Ok(values) => self.find.map(|find| {
@@ -40,13 +41,13 @@ impl Search {
         self
     }
 
-    /// Orders the keys by an indexed field, instead of by themselves.
+    /// Sorts the results by an indexed field instead of by key.
     pub fn order_by(mut self, field: &str) -> Self {
         self.find = self.find.map(|find| find.order_by(field));
         self
     }
 
-    /// Begins at the end of the order.
+    /// Sorts the results in descending order.
     pub fn descending(mut self) -> Self {
         self.find = self.find.map(Find::descending);
         self
@@ -62,7 +63,7 @@ impl Search {
             .find(self.entity_type, &find.after(after.unwrap_or_default()))
     }
 
-    /// Returns all keys, and fetches their pages as it goes. It ends after an error.
+    /// Iterates over all matching keys, fetching pages on demand. Iteration ends after an error.
     pub fn keys(self) -> impl Iterator<Item = Result<String, Error>> {
         paged(move |after| {
             let page = self.page(MAX_PAGE as usize, Some(after))?;

@@ -1,7 +1,8 @@
-//! Finds what a value loses on its way through JSON.
+//! Detects what a value loses in a round trip through JSON.
 //!
-//! A user's type need not have `==`. So a value is written, read and written again, and both
-//! writings are compared, as [`Json::typed`] makes them. What `Serialize` hides is not seen.
+//! A user's type need not support `==`, so the value is serialized, deserialized and serialized
+//! again, and the two outputs of [`Json::typed`] are compared. This misses whatever `Serialize`
+//! hides.
 
 use super::{Json, NULL, Struct};
 use crate::{Error, Result, Value};

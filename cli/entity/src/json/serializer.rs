@@ -1,8 +1,8 @@
 //! Turns a value into [`Json`], in serde_json's representation.
 //!
-//! Maps and sequences keep their order. The fields of structs and the entries of hashed
-//! collections are sorted, so that equal values have the same text in every process: that is how a
-//! server recognizes a repeated call.
+//! Maps and sequences keep their order. The fields of structs and the entries of hashed collections
+//! are sorted, so that equal values have the same text in every process: that is how a server
+//! recognizes a retried call.
 
 use super::{Json, MAP, NULL, NUMBER, Object, Shape, Struct};
 use crate::Value;

@@ -1,8 +1,8 @@
-//! Takes the maps out of a state that is written, and connects those of a state that is read.
+//! Extracts a state's maps during serialization, and connects them during deserialization.
 //!
-//! Only derived code reaches an entity's fields, and serde passes it no context. So that travels in
-//! thread-locals, which are set only while a state is converted. At any other time, a map is
-//! written and read as an object with all of its items.
+//! Only derived code reaches an entity's fields, and serde passes it no context. The context is
+//! therefore kept in thread-locals, which are set only while a state is converted. At any other
+//! time, a map is written and read as an object with all of its items.
 
 use super::LazyMap;
 use super::items::{Items, Stored};

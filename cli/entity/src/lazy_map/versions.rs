@@ -1,8 +1,8 @@
-//! Adds its version to an item that is stored, and upgrades one that is read. In between, a map has
-//! only plain values of the current version.
+//! Tags an item with its version when it is stored, and upgrades it when it is read. In between, a
+//! map holds only plain values of the current version.
 //!
 //! An item above version 1 is stored as `[MARK, version, value]`. A field in the value would not
-//! do: that need not be an object, and code that knows of no versions would ignore the field.
+//! work: the value need not be an object, and code unaware of versions would ignore the field.
 
 use crate::json::Json;
 use crate::{Entity, Error, Result, Value, effect, panics, upgrade};

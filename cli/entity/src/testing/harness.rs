@@ -25,12 +25,12 @@ const FIRST_DATE: u64 = 1_893_456_000_000;
 ///
 /// States and calls pass through JSON and its size limits, and a failed call has no effect, as in
 /// production. Sends are recorded instead of delivered: to answer one, call its callback. Timers,
-/// tasks, delays and timeouts wait for [`Harness::advance`], even if they are due at once. The panic
-/// of a handler or task reaches the test.
+/// tasks, delays and timeouts wait for [`Harness::advance`], even if they are due immediately. A
+/// panic in a handler or task propagates to the test.
 ///
-/// It enforces no quota. Handlers read only the events that servers would retain by default, while
-/// `take_events` returns all. It has one key, and so no `find`, and no mailbox: a retry is returned
-/// to the test, and takes no time.
+/// The harness enforces no quota. Handlers read only the events that servers would retain by
+/// default, while `take_events` returns all events. There is only one key, so there is no `find`.
+/// There is no mailbox either: a retry error is returned to the test, and takes no time.
 pub struct Harness<E: Entity> {
     server: Server,
     caller: String,
@@ -43,7 +43,7 @@ impl<E: Entity> Harness<E> {
     /// Returns an entity without a state, at time zero, which is 2030-01-01 00:00 UTC.
     ///
     /// # Panics
-    /// Panics if the type's declaration is wrong.
+    /// Panics if the type's declaration is invalid.
     #[must_use]
     #[track_caller]
     pub fn new(key: &str) -> Self {
@@ -68,7 +68,7 @@ impl<E: Entity> Harness<E> {
     /// Sets the state.
     ///
     /// # Panics
-    /// Panics if the state has no JSON form.
+    /// Panics if the state can't be serialized to JSON.
     #[must_use]
     pub fn with_state(self, state: E) -> Self {
         // Its maps are written as objects, which the next call moves into the store.
@@ -87,8 +87,8 @@ impl<E: Entity> Harness<E> {
         self.store(state::with_version::<E>(state).to_string())
     }
 
-    /// Sets the state as other code has stored it. Without a field `$version`, it has version 1.
-    /// So have the items of a map, which is given as an object.
+    /// Sets the raw state, as if other code had stored it. A state without a `$version` field has
+    /// version 1. Give a map as an object; its items have version 1 too.
     #[must_use]
     pub fn with_stored(self, state: Value) -> Self {
         self.store(state.to_string())
@@ -100,7 +100,7 @@ impl<E: Entity> Harness<E> {
         self
     }
 
-    /// Replaces the outside service `S`. `Memory` is what the service remembers, or `()`.
+    /// Mocks the external service `S`. `Memory` is the mock's state, or `()`.
     #[must_use]
     pub fn mock<S: Service, Memory: Default + 'static>(
         mut self,
@@ -110,13 +110,13 @@ impl<E: Entity> Harness<E> {
         self
     }
 
-    /// Sets the [caller](crate::Context::caller) of the further calls.
+    /// Sets the [caller](crate::Context::caller) for subsequent calls.
     pub fn set_caller(&mut self, caller: &str) {
         caller.clone_into(&mut self.caller);
     }
 
-    /// While tasks are held, their attempts begin but do not get to run their code, so that a test
-    /// can cancel them or let them time out. They go on at the first `advance` after their release.
+    /// Holds or releases tasks. A held task's attempts start but do not run their code, so a test
+    /// can cancel them or let them time out. Once released, they continue at the next `advance`.
     pub fn hold_tasks(&mut self, hold: bool) {
         self.server.holds_background_tasks = hold;
         if !hold {
@@ -134,11 +134,12 @@ impl<E: Entity> Harness<E> {
         self.server.call(&call, &self.caller, is_public)
     }
 
-    /// Lets time pass, and runs the timers, tasks and callbacks that become due, in order.
+    /// Advances the clock, and runs the timers, tasks and callbacks that become due, in order.
     ///
     /// # Errors
-    /// Stops at the first timer or callback that returns an error, and at a task without a callback
-    /// that has failed for good. After [`Error::retry`](crate::Error::retry), that call stays due.
+    /// Stops at the first timer or callback that returns an error, and at a task that has failed
+    /// permanently and has no callback. After [`Error::retry`](crate::Error::retry), that call
+    /// stays due.
     pub fn advance(&mut self, time: Duration) -> Result<()> {
         self.server.advance(time)
     }
@@ -180,7 +181,7 @@ impl<E: Entity> Harness<E> {
             .collect()
     }
 
-    /// Returns what the mocks with a memory of this type have remembered.
+    /// Returns the state shared by the mocks whose memory has this type.
     ///
     /// # Panics
     /// Panics if there is no such mock.
@@ -211,7 +212,7 @@ impl<E: Entity> Harness<E> {
         mem::take(&mut self.server.asks)
     }
 
-    /// Returns the events since the last time, with those of tasks.
+    /// Returns the events published since this method was last called, including those from tasks.
     pub fn take_events(&mut self) -> Vec<Value> {
         let events = &self.server.store.events.published;
         let taken = mem::replace(&mut self.taken_events, events.len());

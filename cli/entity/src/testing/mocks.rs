@@ -1,4 +1,4 @@
-//! The replacements of outside services, and what they remember.
+//! Mocks of external services, and their state.
 
 use super::Random;
 use crate::{Result, Service};

@@ -34,7 +34,7 @@ impl Random {
         range.start() + ((u128::from(self.next()) * count) >> 64) as u64
     }
 
-    /// Returns true with a probability between 0 and 1.
+    /// Returns true with the given probability, which is between 0 and 1.
     pub fn chance(&mut self, probability: f64) -> bool {
         ((self.next() >> 11) as f64) < probability * (1_u64 << 53) as f64
     }

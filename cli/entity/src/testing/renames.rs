@@ -1,8 +1,8 @@
-//! Notices a field that may have been renamed: a stored object has a field that the code ignores,
-//! and lacks one that it writes.
+//! Detects a field that may have been renamed: a stored object has a field that the code ignores,
+//! and lacks one that the code writes.
 //!
-//! Only a map's methods know the type of its values, so a map is looked at from the first time in a
-//! run that a handler uses it.
+//! Only a map's methods know the type of its values, so a map is checked only once a handler has
+//! used it in the current run.
 
 use crate::json::{self, Json};
 use crate::lazy_map::versions::Versions;

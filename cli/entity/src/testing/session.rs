@@ -1,7 +1,7 @@
 //! Sessions: simulated clients that wait for the results of their calls, and for time to pass.
 //!
-//! What a session waits for is a *step*. The simulator takes the steps, and after each the worker
-//! polls that session's future, so no runtime is needed.
+//! A *step* is an operation that a session awaits. The simulator executes each step, and the worker
+//! then polls that session's future, so no runtime is needed.
 
 use super::Random;
 use super::simulation::violated_by;
@@ -64,13 +64,14 @@ impl Session {
         }
     }
 
-    /// Calls a handler, and reads its reply as a `T`.
+    /// Calls a handler, and deserializes its reply as a `T`.
     ///
     /// # Errors
-    /// The handler has refused the call, or it has failed.
+    /// Returns an error if the handler refused the call or failed.
     ///
     /// # Panics
-    /// Panics if the handler is internal, the call has no JSON form, or the reply is not a `T`.
+    /// Panics if the handler is internal, the call can't be serialized to JSON, or the reply is not
+    /// a `T`.
     pub async fn call<E: Entity, T: DeserializeOwned>(
         &self,
         key: &str,
@@ -85,7 +86,8 @@ impl Session {
         }))
     }
 
-    /// Waits for at least this long in simulated time, while timers fire and other clients go on.
+    /// Waits for at least this long in simulated time, while timers fire and other clients
+    /// continue.
     pub async fn sleep(&self, time: Duration) {
         self.take(Step::wait(time))
             .await

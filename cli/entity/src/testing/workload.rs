@@ -82,7 +82,7 @@ impl Workload {
         self.count += SESSION_CALLS;
     }
 
-    /// Sets the [caller](crate::Context::caller) of the further calls of this step.
+    /// Sets the [caller](crate::Context::caller) for the remaining calls of this step.
     pub fn set_caller(&mut self, caller: &str) {
         caller.clone_into(&mut self.caller);
     }
@@ -90,14 +90,14 @@ impl Workload {
     /// Adds a call.
     ///
     /// # Panics
-    /// Panics if the handler is internal, or the call has no JSON form.
+    /// Panics if the handler is internal, or the call can't be serialized to JSON.
     #[track_caller]
     pub fn call<E: Entity>(&mut self, key: &str, call: E::Call) {
         self.steps.push(Step::call::<E>(key, &call, &self.caller));
         self.count += 1;
     }
 
-    /// Lets this much simulated time pass before the later calls, while timers fire.
+    /// Lets this much simulated time pass before subsequent calls. Timers fire in the meantime.
     pub fn wait(&mut self, time: Duration) {
         self.steps.push(Step::wait(time));
     }
@@ -126,8 +126,8 @@ impl Workload {
         }
     }
 
-    /// Returns the number of calls so far, from which unique keys can be made. A session counts as
-    /// several.
+    /// Returns the number of calls so far, which is useful for making unique keys. A session counts
+    /// as several.
     #[must_use]
     pub fn count(&self) -> usize {
         self.count

@@ -48,7 +48,7 @@ pub struct Completed<E: Entity> {
     pub call: E::Call,
     /// What the client received.
     pub result: Result<Value>,
-    /// Its [caller](crate::Context::caller).
+    /// The call's [caller](crate::Context::caller).
     pub caller: String,
 }
 
@@ -71,7 +71,7 @@ impl Snapshot {
         })
     }
 
-    /// Returns the same states as they are stored, which a wrong upgrade can't distort.
+    /// Returns the same states in their raw stored form, so a faulty upgrade can't distort them.
     #[must_use]
     pub fn stored<E: Entity>(&self) -> BTreeMap<String, Value> {
         self.map_states::<E, _>(Json::to_value)
@@ -137,7 +137,7 @@ impl<'a> World<'a> {
             .collect()
     }
 
-    /// Returns what the mocks with a memory of this type have remembered in this run.
+    /// Returns this run's state of the mocks whose memory has this type.
     #[must_use]
     #[track_caller]
     pub fn memory<Memory: 'static>(&self) -> &Memory {
@@ -145,8 +145,8 @@ impl<'a> World<'a> {
         self.mocks.memory()
     }
 
-    /// Returns the entities with which the run began. There are none, unless it began with a
-    /// backup, of whose past [`World::calls`] and the mocks know nothing.
+    /// Returns the entities that the run started with. There are none unless the run started from a
+    /// backup. [`World::calls`] and the mocks know nothing of what happened before the backup.
     #[must_use]
     pub fn start(&self) -> &Snapshot {
         self.readings.borrow_mut().start = true;

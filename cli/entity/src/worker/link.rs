@@ -1,4 +1,4 @@
-//! What a running task exchanges with the worker's supervisor before its answer.
+//! The messages that a running task exchanges with the supervisor before it answers.
 
 use super::{Input, Output};
 use crate::background_task::Supervisor;

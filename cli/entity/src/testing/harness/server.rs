@@ -1,4 +1,4 @@
-//! Does for one entity what servers do: runs its calls and background tasks, and commits their
+//! Emulates the servers for one entity: runs its calls and background tasks, and commits their
 //! effects.
 
 use super::agenda::{Agenda, BackgroundTask, Entry, Send, Timer, Work};

@@ -1,4 +1,4 @@
-//! What a server keeps of an entity beside its state, and answers a handler's reads from.
+//! The data that a server keeps for an entity besides its state, used to answer a handler's reads.
 
 use super::events::Events;
 use crate::reader::Source;
