@@ -1,5 +1,4 @@
-//! The driver, which connects a *machine* (a server's logic, as a state machine without I/O) to its
-//! sockets, clock and files.
+//! The driver, which connects a machine to its sockets, clock and files.
 
 mod batches;
 mod catch_up;

@@ -1,6 +1,4 @@
 //! The reasons why a runtime cannot start or continue.
-//!
-//! A *runtime* runs a *machine*, which is a server's logic without I/O, on real sockets and files.
 
 use chatroom_machine::ListenerId;
 use std::fmt;

@@ -1,6 +1,9 @@
 //! The part that all runtimes of a [`Machine`](chatroom_machine::Machine) share: it binds the
 //! listeners, owns the sockets, and turns readiness into calls and actions into system calls.
 //!
+//! A *machine* is a server's logic without I/O. A *runtime* runs it on real sockets and files, and
+//! supplies the threads.
+//!
 //! A runtime adds only the waiting. It creates a [`Driver`], calls [`Driver::start`], and then
 //! repeats these steps:
 //! 1. wait for a socket, the [`Stop`], or [`Driver::deadline`];

@@ -1,7 +1,5 @@
 //! `chatroom backup` saves a key-value store or a grid of agents to a file, and `chatroom restore`
 //! loads that file into a new cluster.
-//!
-//! *Agents* are the named state machines that a grid replicates.
 
 mod agents;
 mod draft;

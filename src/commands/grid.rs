@@ -1,8 +1,7 @@
 //! `chatroom grid`: adds `plan` and `apply`, which change the agents of a running grid, to the
 //! commands that work on a grid's file.
 //!
-//! *Agents* are the named state machines that a grid replicates. Its TOML file lists them, and the
-//! servers.
+//! A grid's TOML file lists its agents and servers.
 
 mod step;
 

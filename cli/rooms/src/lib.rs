@@ -1,5 +1,7 @@
 //! Users and chat rooms, as a client-side convention on top of a grid of chat servers.
 //!
+//! A broadcast that does not have the form of a person's message counts as sent by a *program*.
+//!
 //! Servers broadcast opaque lines of text and have no notion of people. Clients encode each action
 //! of a person as one human-readable [`Message`]:
 //!

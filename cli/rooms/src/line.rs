@@ -1,6 +1,4 @@
 //! People and the lines of the history, as clients show them.
-//!
-//! A broadcast that does not have the form of a person's message counts as sent by a *program*.
 
 use crate::{Name, Room, Time};
 use alloc::boxed::Box;

@@ -1,6 +1,4 @@
 //! A client's view of a grid: who is in which room, and what was said.
-//!
-//! A broadcast that does not have the form of a person's message counts as sent by a *program*.
 
 use crate::{Line, MAX_TEXT_LEN, Message, Name, Person, Room, Text, Time, Verb};
 use alloc::boxed::Box;

@@ -1,7 +1,6 @@
 //! `chatroom grid`: checks the file of a grid, or prints an example.
 //!
-//! A grid's TOML file lists the servers and the *agents*, which are the named state machines that
-//! they replicate.
+//! A grid's TOML file lists the servers and the agents that they replicate.
 
 use crate::choice::Choice;
 use crate::failure::Failure;

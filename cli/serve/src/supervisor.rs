@@ -1,7 +1,7 @@
 //! Runs the code of agents: catches its panics, records which function is running, and holds the
 //! operator's decisions about faulty agents.
 //!
-//! An *agent* is a replicated state machine, whose code may be the user's own.
+//! An agent's code may be the user's own.
 
 use crate::agent_types;
 use crate::failure::Failure;

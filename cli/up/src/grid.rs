@@ -1,6 +1,4 @@
 //! The state that all of the web UI's tasks share: servers, links and recent events.
-//!
-//! A *frame* is one of the periodic JSON updates for the browser.
 
 use crate::agents::shop_server::ShopServers;
 use crate::agents::state::AgentsState;

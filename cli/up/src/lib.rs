@@ -2,6 +2,8 @@
 //! the user can inject faults into servers and links; it can run elsewhere; or it can be a past
 //! run, from recordings or the trace of a simulation.
 //!
+//! An *agent* is a named, replicated state machine, and a *bucket* is a hash partition of its keys.
+//!
 //! One thread runs the relays between the servers, the connections to the servers, and the web
 //! server. The web UI gets a *frame*, a JSON object with the changes (see `history`), ten times a
 //! second, and frames are limited in size, so the browser's load is bounded at any rate of

@@ -1,8 +1,7 @@
 //! Encodes and decodes records. The crate's front page lists the tags.
 //!
-//! A recording holds what passes between a *machine*, a server's logic without I/O, and the
-//! *driver* that does its I/O. A *volume* is one of the machine's logs or snapshots on disk. A
-//! *remote* is an address that the machine may dial.
+//! A recording holds what passes between a machine and its driver. A *volume* is one of the
+//! machine's logs or snapshots on disk. A *remote* is an address that the machine may dial.
 
 use chatroom_machine::Instant;
 use chatroom_machine::{

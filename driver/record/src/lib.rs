@@ -1,5 +1,7 @@
 //! Records a machine's calls and outputs in a file, and replays them.
 //!
+//! A *machine* is a server's logic without I/O, and the *driver* does that I/O.
+//!
 //! [`Recorder`] wraps a [`Machine`](chatroom_machine::Machine) and writes every call and every
 //! output to a file. [`replay()`] makes the calls in such a file to a fresh machine and reports the
 //! first output that differs. [`Records`] reads a file without a machine. They work with any

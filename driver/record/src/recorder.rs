@@ -1,7 +1,6 @@
 //! A machine that wraps another and records its calls and outputs.
 //!
-//! A *machine* is a server's logic without I/O: it is called with events, and outputs actions. It
-//! is *drained* once all its actions have been polled.
+//! A machine is *drained* once all its actions have been polled.
 
 use crate::format::{
     Call, Checksum, Codec, ExtraCall, HEADER_MAX, MAGIC, NextTimeout, Output, RECORD_MAX, Record,

@@ -5,8 +5,7 @@
 //! after each read from that connection. Those that later events cause are combined at the batch's
 //! end.
 //!
-//! The *machine* is the server's logic without I/O. A *round* is one pass of the driver over the
-//! actions that the machine has queued.
+//! A *round* is one pass of the driver over the actions that the machine has queued.
 
 use super::{Driver, Observer, READ_SIZE};
 use crate::System;

@@ -1,8 +1,5 @@
 //! Hands the machine's unsaved records to the runtime in batches, and tells the machine when they
 //! are durable.
-//!
-//! The *machine* is the server's logic without I/O, and the *runtime* supplies the threads and the
-//! waiting.
 
 use super::connections::ignore_stale;
 use super::{Change, Driver, Observer};

@@ -1,7 +1,6 @@
 //! The records that a driver takes from a machine to make them durable together.
 //!
-//! A *machine* is a server's logic without I/O, and the *driver* does that I/O. Each record belongs
-//! to a *volume*: one of the machine's logs or snapshots.
+//! Each record belongs to a volume.
 
 use crate::format::{BLOCK_PAYLOAD, Checksum, RECORD_OVERHEAD, encode_record};
 use alloc::vec::Vec;

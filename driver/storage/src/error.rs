@@ -1,4 +1,4 @@
-//! Errors of a store, which keeps a server's *volumes* (its logs and snapshots) on disk.
+//! Errors of a store.
 
 use crate::format::Damage;
 use alloc::string::String;

@@ -1,6 +1,6 @@
 //! Encodes and decodes files. The crate's front page documents the layout.
 //!
-//! The files hold *volumes*: a server's logs and snapshots.
+//! The files hold volumes.
 
 use crate::checksum::crc32c;
 use alloc::string::String;

@@ -3,6 +3,8 @@
 //! [`Disk`], such as a driver's directory or a simulator's disk. A *volume* is one named log or
 //! snapshot of a server.
 //!
+//! A *machine* is a server's logic without I/O, and the *driver* does that I/O.
+//!
 //! # Files
 //!
 //! A log `NAME` consists of segments, `NAME-NUMBER.log`, where `NUMBER` is the number of the

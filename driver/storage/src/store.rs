@@ -1,7 +1,6 @@
-//! The *volumes* (logs and snapshots) of a *machine* (a server's logic without I/O) on a disk:
-//! their recovery, and how records become durable. A log is split into files called *segments*. The
-//! *extents file* records what each volume must contain, so that recovery detects truncated or
-//! deleted files.
+//! A machine's volumes on a disk: their recovery, and how records become durable. A log is split
+//! into files called *segments*. The extents file records what each volume must contain, so that
+//! recovery detects truncated or deleted files.
 //!
 //! - At startup, the last segment of each log is rewritten. After a failed sync, Linux marks pages
 //!   as clean, so reads can return data that is not on the disk. To keep this rewrite cheap, a

@@ -1,5 +1,5 @@
 //! Parses certificates and revocation lists, and determines which server or client a certificate
-//! identifies. A *node* is a server.
+//! identifies.
 
 use chatroom_machine::Role;
 use rustls::pki_types::DnsName;

@@ -1,5 +1,8 @@
 //! Mutual TLS 1.3 around any [`Machine`](chatroom_machine::Machine).
 //!
+//! A *machine* is a server's logic without I/O, a *node* is a server of a grid, and a *link* is a
+//! connection between two nodes.
+//!
 //! [`Secured`] is a machine that wraps another one: it decrypts the input of the inner machine and
 //! encrypts its output. It has no I/O, so runtimes, recorders and simulators need no changes. Each
 //! certificate contains an [`Identity`] and is signed by an authority of the grid. The first line

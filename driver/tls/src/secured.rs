@@ -1,11 +1,10 @@
 //! A machine whose connections are TLS sessions.
 //!
-//! A *machine* is a server's logic without I/O, a *node* is a server of a grid, and a *link* is a
-//! connection between two nodes. Identity is checked twice: the certificate must belong to the
-//! server that was dialled, or to any server on the link port, and the first line must claim the id
-//! of that server. Within half a second after the credentials change or a certificate of a peer's
-//! chain expires, that chain is queued to be verified again. A link that fails this check is
-//! closed, and reconnects with the current certificates.
+//! Identity is checked twice: the certificate must belong to the server that was dialled, or to any
+//! server on the link port, and the first line must claim the id of that server. Within half a
+//! second after the credentials change or a certificate of a peer's chain expires, that chain is
+//! queued to be verified again. A link that fails this check is closed, and reconnects with the
+//! current certificates.
 
 use crate::credentials::{self, Current};
 use crate::session::{Peer, Session, Side};

@@ -1,7 +1,6 @@
 //! The TLS session of one connection: encrypts output and decrypts input.
 //!
-//! The *machine* is the server's logic above this layer, which sees only plaintext. *Pending* bytes
-//! are output that is queued for a connection, but not sent yet.
+//! *Pending* bytes are output that is queued for a connection, but not sent yet.
 
 use crate::{Identity, NodeNames, Unidentified, identity};
 use chatroom_machine::{Conn, ListenerId, Machine, RemoteId, Rights};

@@ -1,6 +1,4 @@
 //! Parses a client's lines into commands.
-//!
-//! The replicated state is a *playlist*, a map from songs to URLs.
 
 use crate::WORD_MAX;
 use crate::servers::Servers;

@@ -1,9 +1,5 @@
 //! The coordinator of three-phase commit, which runs clients' transactions one round at a time. The
 //! [termination protocol](crate::termination) reuses its pre-commit and decision steps.
-//!
-//! A *round* is the transactions that run together. A *slot* is a transaction's position in the
-//! global order. The replicated state is a *playlist*, a map from songs to URLs. An *armed* crash
-//! is one that a client has scheduled for a given protocol step.
 
 use crate::deferred::Deferred;
 use crate::message::{Message, Mode};

@@ -1,6 +1,4 @@
 //! State transfer: receives the whole playlist from another server.
-//!
-//! The replicated state is a *playlist*, a map from songs to URLs.
 
 use crate::deferred::Deferred;
 use crate::message::{Message, Mode};

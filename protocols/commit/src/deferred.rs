@@ -1,9 +1,5 @@
 //! Actions deferred until the log is durable, so that no message or `get` reveals state that a
 //! crash could undo.
-//!
-//! A *round* is the transactions that run together. The replicated state is a *playlist*, a map
-//! from songs to URLs. An *armed* crash is one that a client has scheduled for a given protocol
-//! step.
 
 use crate::message::{Message, Mode};
 use crate::playlist::Playlist;

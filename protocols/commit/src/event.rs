@@ -1,6 +1,4 @@
 //! Events for logs, metrics and checkers.
-//!
-//! The replicated state is a *playlist*, a map from songs to URLs.
 
 use crate::servers::Servers;
 use crate::transaction::{Decision, Pending};

@@ -1,8 +1,7 @@
 //! The write-ahead log of both commit protocols: buffers records so that they share a sync, tracks
 //! which are durable, and discards those that a snapshot replaces.
 //!
-//! A *round* is the transactions that run together. It is *committable* at a server that has its
-//! pre-commit. The replicated state is a *playlist*, a map from songs to URLs.
+//! A round is *committable* at a server that has its pre-commit.
 
 use crate::round::PendingRound;
 use crate::words::to_line;

@@ -1,8 +1,6 @@
 //! The log of distributed transactions (DT log) that a server keeps on disk, and the state in
 //! memory that follows from it.
 //!
-//! The replicated state is a *playlist*, a map from songs to URLs.
-//!
 //! Each record is text, and starts with its kind:
 //! - `uncertain`: a YES vote or a vote request. It is omitted if the pre-commit is the next record.
 //! - `committable`: a pre-commit, logged before it is acknowledged. The textbook does not log it,
@@ -10,8 +8,6 @@
 //! - `commit`, `abort`: a decision.
 //! - `up`: the servers known to be up, from which recovery determines the last to fail.
 //! - `state`: the whole playlist, which replaces all earlier records.
-//!
-//! A *rank* is a coordinator's epoch: its term, and a counter within that term.
 
 use crate::CommitEvent;
 use crate::journal::Journal;

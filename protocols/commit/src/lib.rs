@@ -99,6 +99,14 @@
 //! assert_eq!(server.servers(), 3);
 //! # Ok::<(), chatroom_commit::ConfigError>(())
 //! ```
+//!
+//! # Terms
+//! - The replicated state is a *playlist*, a map from songs to URLs.
+//! - A *slot* is a transaction's position in the global order.
+//! - A *round* is the transactions that run together.
+//! - A *rank* is a coordinator's epoch: its term, and a counter within that term.
+//! - An *armed* crash is one that a client has scheduled for a given protocol step.
+//! - A *ballot* in Paxos Commit corresponds to a Raft term.
 #![no_std]
 #![deny(clippy::float_arithmetic)]
 

@@ -1,9 +1,7 @@
 //! Membership: elections, servers that start or come back, and total failure.
 //!
-//! The *members* are the servers that take part in transactions, and together form a *group*.
-//! Fields named `grid` identify a group, since servers that find no others form their own. A *rank*
-//! is a coordinator's term with a counter within that term. A *total failure* is the failure of all
-//! members.
+//! The members together form a *group*. Fields named `grid` identify a group, since servers that
+//! find no others form their own. A *total failure* is the failure of all members.
 
 use crate::coordinator::{Kind, Origin};
 use crate::deferred::Deferred;

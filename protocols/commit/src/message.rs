@@ -1,8 +1,4 @@
 //! Messages between servers, one line each.
-//!
-//! A *rank* is a coordinator's epoch: its term, and a counter within that term. A *round* is the
-//! transactions that run together. A *slot* is a transaction's position in the global order. The
-//! replicated state is a *playlist*, a map from songs to URLs.
 
 use crate::round::{PendingRound, Report, Round};
 use crate::servers::Servers;

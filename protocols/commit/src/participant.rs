@@ -1,7 +1,4 @@
 //! The participant of three-phase commit: handles the coordinator's messages.
-//!
-//! A *rank* is a coordinator's epoch: its term, and a counter within that term. A *round* is the
-//! transactions that run together.
 
 use crate::deferred::Deferred;
 use crate::message::{Message, Mode};

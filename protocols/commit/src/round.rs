@@ -1,8 +1,5 @@
 //! Rounds: transactions that three-phase commit votes on and decides together, and the state of a
 //! server's rounds.
-//!
-//! A *slot* is a transaction's position in the global order of transactions. The replicated state
-//! is a *playlist*, a map from songs to URLs.
 
 use crate::servers::Servers;
 use crate::transaction::{Decision, Op, Pending, Txn};

@@ -1,7 +1,5 @@
 //! Bugs that tests inject to verify that the checkers detect them. Production servers use
 //! [`Sound`], for which the compiler removes all hooks.
-//!
-//! The replicated state is a *playlist*, a map from songs to URLs.
 
 chatroom_core::defects! {
     /// A pre-commit is acknowledged without being recorded.

@@ -1,6 +1,4 @@
 //! The steps that a coordinator's tasks consist of.
-//!
-//! The replicated state is a *playlist*, a map from songs to URLs.
 
 /// The steps of a task. A step ends once all servers that it waits for have answered and the
 /// coordinator's own record is durable.

@@ -1,9 +1,6 @@
 //! Reconciliation: a coordinator collects the servers' states, brings them all to the latest
 //! playlist, and decides any round left undecided. The same steps serve as the termination protocol
 //! after an election, as recovery after a total failure, and as catch-up for a server that rejoins.
-//!
-//! A *rank* is a coordinator's epoch: its term, and a counter within that term. A *round* is the
-//! transactions that run together. The replicated state is a *playlist*, a map from songs to URLs.
 
 use crate::coordinator::{Kind, Work};
 use crate::deferred::Deferred;

@@ -1,7 +1,5 @@
 //! Parses the space-separated fields of messages and log records. Each parser returns `None` for
 //! invalid input.
-//!
-//! The replicated state is a *playlist*, a map from songs to URLs.
 
 use crate::round::{PendingRound, Report, Round};
 use crate::servers::Servers;

@@ -2,8 +2,7 @@
 //! servers decide differently, nothing acknowledged is lost, and in the end all have the same
 //! playlist and continue.
 //!
-//! The replicated state is a *playlist*, a map from songs to URLs. An *incarnation* is one run of a
-//! server's process.
+//! An *incarnation* is one run of a server's process.
 
 use crate::grid::SteppedGrid;
 use chatroom_commit::{CommitEvent, Options, Txn};

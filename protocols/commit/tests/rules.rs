@@ -1,7 +1,4 @@
 //! The rules of the protocol, one at a time, on servers that the test drives step by step.
-//!
-//! The replicated state is a *playlist*, a map from songs to URLs. An *armed* crash is one that a
-//! client has scheduled for a given protocol step.
 
 use crate::grid::SteppedGrid;
 use chatroom_commit::{Framing, Mode, Options, Vote};

@@ -1,8 +1,5 @@
 //! The acceptor: its promises and accepted values, and the answers that wait until these are
 //! durable.
-//!
-//! A *slot* is a log index, and is *open* until it is decided (committed). A *ballot* corresponds
-//! to a Raft term.
 
 use crate::ballot::Ballot;
 use crate::log::Log;

@@ -1,9 +1,7 @@
 //! One server: dispatches each message to its acceptor, leader or learner, and coordinates these
 //! roles.
 //!
-//! A *slot* is a log index, a *ballot* corresponds to a Raft term, and *decided* means committed. A
-//! server's *frontier* is the first slot that it does not know to be decided. Phase 1 of Paxos
-//! elects a leader, and phase 2 replicates the value of one slot.
+//! Phase 1 of Paxos elects a leader, and phase 2 replicates the value of one slot.
 
 use crate::acceptor::Acceptor;
 use crate::attempt::Attempt;

@@ -1,7 +1,7 @@
 //! What a server knows of the group: who votes, who is up, and who leads.
 //!
 //! A vote belongs to a server together with the id of its disk, so that a server that has lost its
-//! disk, and with it its promises, does not count. A *slot* is a log index.
+//! disk, and with it its promises, does not count.
 
 use crate::members::{Members, Memberships, Quorums, Votes};
 use crate::output::Status;

@@ -1,9 +1,6 @@
 //! The leader. In the terms of "Paxos Made Moderately Complex", a *scout* runs phase 1 once for all
 //! undecided slots, and a *commander* runs phase 2 for one slot. After a membership change, the
 //! leader collects promises from the new members before it proposes anything to them.
-//!
-//! A *slot* is a log index, and is *open* until it is decided (committed). The *frontier* is the
-//! first open slot. A *ballot* corresponds to a Raft term.
 
 use crate::acceptor::Acceptor;
 use crate::attempt::Attempt;

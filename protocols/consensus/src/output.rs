@@ -1,7 +1,4 @@
 //! What servers send to each other, what they store, and what a caller must do.
-//!
-//! A *slot* is a log index, a *ballot* corresponds to a Raft term, and *decided* means committed. A
-//! server's *frontier* is the first slot that it does not know to be decided.
 
 use crate::ballot::Ballot;
 use alloc::collections::VecDeque;

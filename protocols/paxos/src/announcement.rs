@@ -1,5 +1,5 @@
 //! Batches the leader's `Decide` messages when no follower is waiting for them. Each announces that
-//! a *slot* (a log position) is decided.
+//! a slot is decided.
 //!
 //! If a client of the leader sends one command at a time, announcing each decision at once would
 //! wake every follower, or delay its handling of the next proposal. So the leader buffers a few

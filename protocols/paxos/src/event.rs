@@ -1,6 +1,4 @@
 //! Events of the protocol, for logs, metrics and checkers.
-//!
-//! A *slot* is a log index, a *ballot* corresponds to a Raft term, and *decided* means committed.
 
 use crate::value::Value;
 use alloc::sync::Arc;

@@ -3,6 +3,9 @@
 //! a totally ordered chat ([`OrderedChat`]), and a key-value store ([`KeyValue`]). Wrapping one in
 //! [`Sessions`] deduplicates client retries.
 //!
+//! A *ballot* corresponds to a Raft term, and *decided* means committed. A server's *epoch*
+//! identifies one run of the server, and increases with each restart.
+//!
 //! The crate `chatroom-consensus` decides the value of each *slot*, or log position. This crate
 //! adds the replica around it, which forwards its clients' commands to the leader, retries them,
 //! and applies decided slots. Linearizable reads use a read index, as in Raft.

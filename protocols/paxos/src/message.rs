@@ -1,7 +1,5 @@
 //! Messages between servers: a word and its fields, with a space between them. The last field may
 //! have any bytes.
-//!
-//! A *slot* is a log index, and a *ballot* corresponds to a Raft term.
 
 use crate::line::{Field, line};
 use crate::value::{Entries, Value};

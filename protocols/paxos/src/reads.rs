@@ -4,8 +4,8 @@
 //! A query is *due* once the log is applied far enough. Due queries are answered round-robin
 //! between clients, in passes with a byte budget, so that large replies cannot starve other work.
 //!
-//! A *slot* is a log index. A client is *blocked* while it has unanswered queries: its later
-//! commands are held back until then.
+//! A client is *blocked* while it has unanswered queries: its later commands are held back until
+//! then.
 
 use crate::change::MembershipRequest;
 use crate::message::{Message, PaxosMessage};

@@ -1,7 +1,7 @@
 //! The status of a server: the answer to `status`, the source of metrics, and whether it is ready.
 //!
-//! A *slot* is a log index. Slot counts include no-ops: a membership change takes effect after 32
-//! slots, which an idle leader fills with no-ops. A new group starts with such a change.
+//! Slot counts include no-ops: a membership change takes effect after 32 slots, which an idle
+//! leader fills with no-ops. A new group starts with such a change.
 
 use crate::Paxos;
 use crate::rules::Rules;

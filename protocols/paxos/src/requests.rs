@@ -4,8 +4,8 @@
 //! A server numbers its commands, and sends with each the number of the previous one that is still
 //! pending. A command takes effect only if that predecessor has and no later command has. So
 //! commands take effect at most once and in order, and replicas need to remember only one number
-//! for each server. A restarted server first stores a higher *epoch* (the number of its run), whose
-//! first applied command voids the remaining commands of earlier epochs.
+//! for each server. A restarted server first stores a higher epoch, whose first applied command
+//! voids the remaining commands of earlier epochs.
 //!
 //! Commands are sent again when the leader changes, and after 300 ms, or up to 1.5 s if many wait;
 //! then the pauses double. If the leader is out of reach, a peer forwards them.

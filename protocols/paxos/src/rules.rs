@@ -1,8 +1,8 @@
 //! Bugs that tests inject to verify that the checkers detect them. Production servers use
 //! [`Sound`], for which the compiler removes all hooks.
 //!
-//! A *slot* is a log index, and a *ballot* corresponds to a Raft term. P1a is a candidate's request
-//! for promises, P1b the promise, and P2a a leader's proposal of a value for a slot.
+//! P1a is a candidate's request for promises, P1b the promise, and P2a a leader's proposal of a
+//! value for a slot.
 
 chatroom_core::defects! {
     /// A promise is sent before it is stored.

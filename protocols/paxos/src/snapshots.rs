@@ -6,9 +6,9 @@
 //! then appended to the log again. Once they and the snapshot are durable, older records are
 //! discarded. A peer promises nothing to a candidate that lacks slots which the peer has compacted.
 //!
-//! A *slot* is a log index, and the *epoch* identifies this run of the server. The *history index*
-//! describes recent messages, so that they can be replayed to watchers. It is stored beside the
-//! snapshot, in a *volume* (a log or snapshot on disk) of its own, with the log's checksum.
+//! The *history index* describes recent messages, so that they can be replayed to watchers. It is
+//! stored beside the snapshot, in a *volume* (a log or snapshot on disk) of its own, with the log's
+//! checksum.
 
 use crate::event::PaxosEvent;
 use crate::journal;

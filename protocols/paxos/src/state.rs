@@ -1,8 +1,7 @@
 //! The replicated state: the state machine, the membership, and the table that deduplicates
 //! commands.
 //!
-//! A *slot* is a log index. A server's *epoch* increases with each of its restarts, and its
-//! sequence numbers start anew in each epoch.
+//! A server's sequence numbers start anew in each epoch.
 
 use crate::message::LogChecksum;
 use crate::value::{Entry, Value};

@@ -1,8 +1,7 @@
 //! The encoding of log values: batches of commands, each tagged with its originating server, epoch
 //! and sequence number.
 //!
-//! A *slot* is a log index, and holds one value. A server's *epoch* increases with each of its
-//! restarts.
+//! Each slot holds one value.
 
 use crate::first_id;
 use alloc::format;

@@ -1,6 +1,5 @@
-//! Decodes the *frames* of clients: length-prefixed requests, the binary alternative to lines. Any
-//! word in a frame may be written `LENGTH-BYTES`: its length in decimal, a hyphen, and its raw
-//! bytes.
+//! Decodes clients' length-prefixed frames. Any word in a frame may be written `LENGTH-BYTES`: its
+//! length in decimal, a hyphen, and its raw bytes.
 
 use crate::escape::{HYPHEN, push_word};
 use crate::numbers::push_number;

@@ -2,8 +2,7 @@
 //!
 //! A watch starts to wait and is woken without a read index: a replica applies only decided
 //! changes, in order, so one that lags delivers them late but leaves no gap. Only the reply that
-//! nothing has changed needs a read index, which the *host*, the protocol that runs the replica,
-//! gets when the watch expires.
+//! nothing has changed needs a read index, which the host protocol gets when the watch expires.
 //!
 //! A client resumes at another server from the last revision that it was told. So while other keys
 //! change, the host [reports progress](Watches::take_progress) before that revision is discarded.

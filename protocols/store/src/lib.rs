@@ -1,5 +1,7 @@
 //! The key-value store, as a deterministic state machine without I/O. `--protocol kv` and agents of
 //! the type `kv` both replicate a [`KeyValue`].
+//!
+//! The *host* is the protocol that replicates the store.
 #![no_std]
 #![deny(clippy::float_arithmetic)]
 

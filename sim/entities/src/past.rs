@@ -1,8 +1,8 @@
 //! The *past* of a run: the entities of a backup with which it begins, as lines of its plan.
 //!
 //! They are a sample, so a call may be meant for an entity that the backup has and the plan lacks.
-//! Such a call is *withheld*, as if it were very slow. The run then still shows what can happen,
-//! but never comes to rest.
+//! Such a call is withheld, as if it were very slow. The run then still shows what can happen, but
+//! never comes to rest.
 
 mod aim;
 mod lines;

@@ -1,7 +1,6 @@
 //! The events of a process: what passes between its machine and its driver.
 //!
-//! The *machine* is a server's logic without I/O, and the *driver* is the production code that does
-//! its I/O. A *volume* is one of the machine's logs or snapshots on disk.
+//! A *volume* is one of the machine's logs or snapshots on disk.
 
 use chatroom_machine::{Breach, Conn, Disconnect, Event, Level, ListenerId, VolumeId};
 use std::fmt;

@@ -1,7 +1,6 @@
 //! A simulated kernel: sockets with their buffers, between a driver and the engine's network.
 //!
-//! The *driver* is the production code that does a server's I/O, and the *engine* is the
-//! simulator's event loop. A *remote* is a server that can be dialled.
+//! A *remote* is a server that can be dialled.
 
 use crate::disk::DriverDisk;
 use crate::event::DriverEvent;

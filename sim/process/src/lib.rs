@@ -1,5 +1,9 @@
 //! Runs the production driver on the simulator.
 //!
+//! A *machine* is a server's logic without I/O, the *driver* is the production code that does its
+//! I/O, and the *engine* is the simulator's event loop. A connection's *slot* is its index in a
+//! table of connections.
+//!
 //! The [engine](chatroom_sim::engine) normally calls machines directly. Here a host runs a
 //! [`Process`] instead: a [`Driver`](chatroom_driver::Driver), the same code that serves real
 //! sockets, on a simulated kernel. This kernel has the properties of real ones that a state machine

@@ -1,8 +1,4 @@
 //! A layer between a machine and its driver, which checks their contract and records what passes.
-//!
-//! A *machine* is a server's logic without I/O, the *driver* is the production code that does its
-//! I/O, and the *engine* is the simulator's event loop. A connection's *slot* is its index in a
-//! table of connections.
 
 use crate::event::{DriverDiskEvent, DriverEvent};
 use chatroom_machine::{

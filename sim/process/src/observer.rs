@@ -1,10 +1,7 @@
 //! Adapts an observer of machines to processes: it sees what passes between a machine and its
 //! driver, instead of what passes between the process and the engine.
 //!
-//! A simulated *process* contains a *machine* (a server's logic without I/O) and the production
-//! *driver* that does its I/O. The *engine* is the simulator's event loop.
-//!
-//! A connection's *slot* is its index in a table of connections.
+//! A simulated *process* contains a machine and its driver.
 
 use crate::event::{DriverDiskEvent, DriverEvent};
 use crate::process::Process;

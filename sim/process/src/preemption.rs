@@ -2,9 +2,6 @@
 //!
 //! The engine pauses a process only between two calls. Here one scenario runs once for each of its
 //! system calls, with a long pause before that call, during which clients connect and send.
-//!
-//! A *machine* is a server's logic without I/O, the *driver* is the production code that does its
-//! I/O, and the *engine* is the simulator's event loop.
 
 use crate::disk::DriverDisk;
 use crate::kernel::{Descriptor, Kernel};

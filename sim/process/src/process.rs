@@ -1,8 +1,5 @@
 //! A server's process: a driver with its machine, on a simulated kernel. For the engine it is a
 //! machine.
-//!
-//! A *machine* is a state machine without I/O, a *driver* is the production code that does the I/O
-//! for one, and the *engine* is the simulator's event loop.
 
 use crate::disk::DriverDisk;
 use crate::event::{DriverDiskEvent, DriverEvent};

@@ -1,4 +1,4 @@
-//! Code shared by the protocols' models for the *explorer*, the model checker.
+//! Code shared by the protocols' models for the explorer.
 
 use chatroom_core::{Config, Node, Protocol, Times};
 use chatroom_machine::Duration;

@@ -19,6 +19,17 @@
 //! assert_eq!(outcome.hash, run(&grid, &plan, Recorder::default()).hash);
 //! # Ok::<(), chatroom_sim::plan::PlanError>(())
 //! ```
+//!
+//! # Terms
+//! - A *host* is a simulated computer, and an *incarnation* is one run of its server.
+//! - A plan's *notes* are key-value settings. *Steps* number the events of a simulated run.
+//! - The *explorer* is the model checker. It never fires a timer that is due at or after the
+//!   *horizon*.
+//! - A *session* between two servers lasts as long as one connection between them. In a client's
+//!   session, requests are numbered so that retries can be deduplicated.
+//! - The *lag limit* bounds the bytes that are queued for a peer.
+//! - *Agents* are named, replicated state machines that exchange messages.
+//! - A *playlist*, the replicated state of the commit and chain protocols, maps songs to URLs.
 #![forbid(unsafe_code)]
 #![deny(missing_docs)]
 

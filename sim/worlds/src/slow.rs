@@ -1,8 +1,5 @@
 //! Links and disks that stay slow for a whole run. They do not count as faults: a group must make
 //! progress with them, and only its deadlines are extended.
-//!
-//! A *plan* lists the requests and faults of one simulated run, and its *notes* are key-value
-//! settings.
 
 use chatroom_core::Times;
 use chatroom_machine::Duration;

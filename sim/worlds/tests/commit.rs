@@ -1,6 +1,4 @@
 //! Atomic commit on the simulator: the production protocols violate no property.
-//!
-//! The replicated state is a *playlist*, a map from songs to URLs.
 
 use chatroom_commit::{Broken, PaxosCommit};
 use chatroom_core::Node;

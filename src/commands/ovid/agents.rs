@@ -1,6 +1,5 @@
-//! The agent types of GoOvid, a teaching framework whose *agents* are state machines, hosted by
-//! server processes called *boxes*. An agent addresses others by virtual ids, which the routes in
-//! the configuration map to actual agents.
+//! The agent types of GoOvid. An agent addresses others by virtual ids, which the routes in the
+//! configuration map to actual agents.
 
 use chatroom_agents::{Address, Agent, AgentType, Machine, Turn};
 use chatroom_paxos::KeyValue;

@@ -1,8 +1,7 @@
 //! Validates a GoOvid configuration, and converts it to our servers' description of agents.
 //!
-//! GoOvid is a teaching framework whose *agents* are state machines that exchange messages. A *box*
-//! is a server process that hosts agents. An agent addresses others by *virtual ids*, which its
-//! routes map to actual agents.
+//! GoOvid's agents are state machines that exchange messages. An agent addresses others by *virtual
+//! ids*, which its routes map to actual agents.
 
 use super::agents::{REPLICA_TYPES, types};
 use super::configuration::{AgentConfig, Configuration};

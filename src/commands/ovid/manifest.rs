@@ -1,5 +1,4 @@
-//! The manifest in a box's folder, which lists the replicas whose data the folder has. A *box* is a
-//! server process of a GoOvid configuration.
+//! The manifest in a box's folder, which lists the replicas whose data the folder has.
 //!
 //! The log knows a replica only by a hash of its name, type and servers. The manifest lets a box
 //! say what has changed in the configuration, and find its data in another folder. Earlier releases

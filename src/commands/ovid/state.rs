@@ -1,5 +1,5 @@
 //! The folder for a box's state, and the checks that a changed configuration leaves no stored data
-//! behind. A *box* is a server process of a GoOvid configuration.
+//! behind.
 //!
 //! The folder is named after the configuration's file and the box, and a server id is the position
 //! of a box among all addresses. So an edit can separate a replica from its data. The box then

@@ -1,5 +1,4 @@
-//! The terminals of a box's agents: standard input and output. Each is a client of the *box*, the
-//! server process that hosts the agents.
+//! The terminals of a box's agents: standard input and output. Each is a client of the box.
 
 use crate::people::escape::escape_untrusted;
 use chatroom_driver::{Events, Interest, PollMode, Poller};

@@ -1,6 +1,5 @@
 //! Checks the log of one incarnation (one run of a server), entry by entry and in bounded memory,
-//! for those of the chat's guarantees (docs/reference/guarantees.md) that a single log can break. A
-//! *session* between two servers lasts as long as one connection between them.
+//! for those of the chat's guarantees (docs/reference/guarantees.md) that a single log can break.
 //!
 //! The simulator's checker cannot be used: it follows every link from both ends, which only the
 //! simulator can see, and remembers each broadcast of a run. Here each message identifies its

@@ -1,9 +1,8 @@
 //! The events of a soak, reported by the threads that cause them and those that watch: whether
 //! deaths were noticed in time, and whether suspicions had a cause.
 //!
-//! A *soak* is a long test of real servers under random faults. A *session* between two servers
-//! lasts as long as one connection between them, and the *machine* is the computer that runs the
-//! test.
+//! A *soak* is a long test of real servers under random faults. The *machine* is the computer that
+//! runs the test.
 
 use std::time::{Duration, Instant};
 

@@ -3,6 +3,8 @@
 //! incarnation (one run of a server) is checked entry by entry against the chat's guarantees
 //! (docs/reference/guarantees.md), and memory, descriptors and processor time are sampled.
 //!
+//! A *session* between two servers lasts as long as one connection between them.
+//!
 //! The checks on the logs are exact, since every message identifies its broadcast. Whatever depends
 //! on the machine, such as how fast a death was noticed or whether a live server was suspected, is
 //! measured, and is a violation only with [`Settings::strict`]. The harness uses bounded memory: it

@@ -1,7 +1,6 @@
 //! A reconfiguration of an agent that the user has proposed, and its progress.
 //!
-//! An *agent* is a named, replicated state machine. Its keys hash to a fixed number of *buckets*,
-//! which are divided among its shards.
+//! An agent's keys hash to a fixed number of buckets, which are divided among its shards.
 
 use super::requests::Request;
 use chatroom_agents::{BUCKETS, Composition, Table};

@@ -3,8 +3,7 @@
 //! All times are microseconds on the web UI's clock. A *mark* is the fingerprint by which traces
 //! match the sending of a message (its *cause*) with its handling.
 //!
-//! An *agent* is a named, replicated state machine. A sharded one has an instance for each
-//! *bucket*, or hash partition of its keys.
+//! A sharded agent has an instance for each bucket.
 
 use super::entity_messages::{readable, readable_reply};
 use crate::lines::excerpt;

@@ -1,7 +1,6 @@
 //! What the web UI knows about a grid's agents: their placement, requests and reconfiguration.
 //!
-//! *Agents* are the named state machines that a grid replicates. The *placement table* is the
-//! grid's own record of where their replicas are.
+//! The *placement table* is the grid's own record of where the agents' replicas are.
 
 use super::checker::Checker;
 use super::proposal::Proposal;

@@ -1,5 +1,4 @@
-//! Reads the stream of agent events (`@grid trace`) from each server, and adds them to the
-//! *frames*, the periodic JSON updates for the browser.
+//! Reads the stream of agent events (`@grid trace`) from each server, and adds them to the frames.
 
 use super::checker::Checker;
 use super::proposal::Proposal;

@@ -1,9 +1,8 @@
 //! The votes of participants, and the records of acceptors. An acceptor reports nothing before it
 //! is durable.
 //!
-//! A *slot* is a transaction's position in the global order. The *participants* are the servers
-//! that vote on the transaction, and the *acceptors* store its outcome. The replicated state is a
-//! *playlist*, a map from songs to URLs.
+//! The *participants* are the servers that vote on a transaction, and the *acceptors* store its
+//! outcome.
 
 use super::lost_disk::{ABSTAINS, ACCEPTS};
 use super::message::{Answers, DisplayValue, Message, value};

@@ -1,7 +1,4 @@
 //! Elections: when no server reaches the leader any more, the next acceptor after it takes over.
-//!
-//! A *ballot* corresponds to a Raft term, and a *slot* is a transaction's position in the global
-//! order.
 
 use super::PaxosCommit;
 use super::acceptor::Deferred;

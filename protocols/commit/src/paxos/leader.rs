@@ -1,7 +1,4 @@
 //! The leader: it starts a ballot, completes what others have begun, and runs transactions.
-//!
-//! A *ballot* corresponds to a Raft term, and a *slot* is a transaction's position in the global
-//! order. The replicated state is a *playlist*, a map from songs to URLs.
 
 use super::acceptor::Deferred;
 use super::message::Message;

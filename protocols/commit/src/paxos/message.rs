@@ -1,7 +1,4 @@
 //! Messages between servers of Paxos Commit, one line each.
-//!
-//! A *ballot* corresponds to a Raft term, and a *slot* is a transaction's position in the global
-//! order. The replicated state is a *playlist*, a map from songs to URLs.
 
 use super::Value;
 use crate::PIPELINE_MAX;

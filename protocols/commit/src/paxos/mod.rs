@@ -2,8 +2,6 @@
 //! the failure of a minority of acceptors nor a network partition makes two servers decide
 //! differently.
 //!
-//! An *armed* crash is one that a client has scheduled for a given protocol step.
-//!
 //! Source: Jim Gray and Leslie Lamport, "Consensus on Transaction Commit" (TODS 2006).
 //!
 //! # Roles

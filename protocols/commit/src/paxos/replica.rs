@@ -1,8 +1,5 @@
 //! The playlist of one server: decisions are applied in order, and a server that missed some copies
 //! the whole playlist from another.
-//!
-//! A *slot* is a transaction's position in the global order. The replicated state is a *playlist*,
-//! a map from songs to URLs.
 
 use super::acceptor::{Unrecorded, Votes};
 use super::leader::Role;

@@ -1,6 +1,5 @@
-//! The interface for a *host*, the protocol that replicates the store, if that host logs clients'
-//! requests unparsed and timestamps its log entries, as agents do. A request is parsed once, when
-//! it is executed.
+//! The interface for a host that logs clients' requests unparsed and timestamps its log entries, as
+//! agents do. A request is parsed once, when it is executed.
 //!
 //! An *alarm* is a timer that the store asks the host for, in order to end leases.
 

@@ -1,10 +1,9 @@
 //! Leases, and the keys that are deleted when they expire.
 //!
-//! The *host* is the protocol that replicates the store. If the host timestamps its log entries,
-//! each lease has a deadline on that clock. Otherwise the host goes by the lease's timer id, which
-//! every renewal replaces: when the leader has seen a timer id for the lease's TTL, it proposes an
-//! `expire` command with that id. The command has no effect if the lease was renewed in the
-//! meantime.
+//! If the host timestamps its log entries, each lease has a deadline on that clock. Otherwise the
+//! host goes by the lease's timer id, which every renewal replaces: when the leader has seen a
+//! timer id for the lease's TTL, it proposes an `expire` command with that id. The command has no
+//! effect if the lease was renewed in the meantime.
 //!
 //! There can be millions of leases, so all tables are trees that clones share. Numbers in their
 //! keys are big-endian, to sort by value. Besides its key and value, each entry of a tree holds one

@@ -1,4 +1,4 @@
-//! The versions of the store's *rules*, which say what its commands do and how bytes count against
+//! The versions of the store's rules, which say what its commands do and how bytes count against
 //! the quota. Stored logs are replayed, so an entry keeps the meaning that it had when it was
 //! written.
 

@@ -1,7 +1,8 @@
-//! The scenario `backup`. A *plan*, the schedule of one simulated run, takes backups of a busy grid
-//! of agents under faults. At the end of the run the checker restores the backups into other grids,
-//! each in a further run with its own faults, and compares what clients read there with what
-//! clients were told before.
+//! The scenario `backup`. A plan takes backups of a busy grid of agents under faults. At the end of
+//! the run the checker restores the backups into other grids, each in a further run with its own
+//! faults, and compares what clients read there with what clients were told before.
+//!
+//! An *operator* is a client that requests a backup or a restore.
 //!
 //! A backup is restored whole, one agent alone, or without a lost agent that then comes from an
 //! older backup. From clients' bytes alone the scenario checks that a backup has the writes of one

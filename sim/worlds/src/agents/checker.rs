@@ -1,9 +1,7 @@
 //! Passes the events of a run to all checkers, and compares what clients read with what the agents'
 //! own code says.
 //!
-//! *Agents* are replicated state machines that exchange messages, and a *plan* lists the requests
-//! and faults of one simulated run. The *wallet* is a test agent with two releases of its handler
-//! that behave differently.
+//! The wallet agent has two releases of its handler that behave differently.
 
 use super::availability::{Availability, TRUE_ERRORS};
 use super::clients::{Exchange, ONE_REPLY, Pipeline, Request};

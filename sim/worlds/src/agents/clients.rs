@@ -1,7 +1,6 @@
 //! Pairs requests with replies as a client does: by their order on its connection.
 //!
-//! Requests go to *agents*, which are named, replicated state machines. In a *session*, a request
-//! carries an id and a sequence number, by which retries are deduplicated.
+//! Requests go to agents.
 
 use chatroom_agents::reasons::UNKNOWN_AGENT;
 use chatroom_agents::{Dependency, Reference};

@@ -1,7 +1,5 @@
 //! Generates client requests for arbitrary agents from the example messages of their types.
 //!
-//! A *plan* lists the requests and faults of one simulated run. A *host* is a simulated server.
-//!
 //! A plan of agents may have these notes:
 //!
 //! - `composition`: The agents to run: `shop`, or a number from which a set of agents is generated.

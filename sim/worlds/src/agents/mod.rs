@@ -5,9 +5,6 @@
 //! The others take their facts from outside the servers: the simulator's clock, the plan's faults
 //! and the clients' bytes.
 //!
-//! A *plan* lists the requests and faults of one simulated run, and its *notes* are key-value
-//! settings. A *host* is a simulated computer, and an *incarnation* is one run of its server.
-//!
 //! # Properties
 //! The independent checkers take from the servers' reports only what they can't see otherwise, such
 //! as where replicas and leaders are, which requests took effect, and why a link closed.

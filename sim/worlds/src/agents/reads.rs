@@ -3,8 +3,7 @@
 //! That rule covers scans and watches, which read many keys. The history of each key's gets and
 //! writes also goes through the general checker, which compares the values.
 //!
-//! An *agent* here is a named key-value store, and a *page* is one reply to a watch. *Steps* number
-//! the events of a simulated run.
+//! The agents here are key-value stores, and a *page* is one reply to a watch.
 
 use super::availability::TRUE_ERRORS;
 use super::clients::{Exchange, Request};

@@ -1,8 +1,7 @@
 //! Checks, from the clients' bytes alone, that a request in a session takes effect once.
 //!
-//! A client opens a *session* with an agent (a replicated state machine) and numbers its requests
-//! in it, so that the agent's replicas can deduplicate retries. A *tally* is a test agent that
-//! counts how often each key was added.
+//! A client opens a session with an agent and numbers its requests, so that the agent's replicas
+//! can deduplicate retries. A *tally* is a test agent that counts how often each key was added.
 
 use super::clients::{Exchange, Request};
 use chatroom_core::ErrorCode;

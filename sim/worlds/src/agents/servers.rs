@@ -1,7 +1,7 @@
 //! Checks where replicas and leaders end up after an operator has added and removed servers.
 //!
 //! A *group* is the replicas that share one log. The *table* is the grid's replicated record of
-//! where all replicas are. *Steps* number the events of a simulated run.
+//! where all replicas are.
 
 use super::faults::Faults;
 use chatroom_agents::{AgentsEvent, Placement, Table};

@@ -1,8 +1,7 @@
 //! The checker for chain replication. Only [`PROGRESS`] must hold under network faults. The other
 //! properties are checked in plans whose servers only crash, stop and restart.
 //!
-//! A *plan* lists the requests and faults of one simulated run. Its *heal* is the time at which its
-//! faults end.
+//! A plan's *heal* is the time at which its faults end.
 
 use crate::kv::{Call, Operation, check_key};
 use chatroom_chain::{Broken, Chain, ChainEvent, Update};

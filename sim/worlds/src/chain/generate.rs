@@ -1,8 +1,6 @@
 //! Generates the commands of a chain's clients. A plan, the schedule of one simulated run, is fixed
 //! in advance and can't know the head or the tail, so the clients of all servers send requests at
 //! nearly the same moments, and most are redirected to another server.
-//!
-//! The replicated state is a *playlist*, a map from songs to URLs.
 
 use chatroom_core::MASTERS;
 use chatroom_machine::ListenerId;

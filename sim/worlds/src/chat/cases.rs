@@ -2,9 +2,7 @@
 //! properties that docs/reference/guarantees.md numbers. A sweep (a run of many seeds) proves
 //! little unless all expected situations occurred.
 //!
-//! An *incarnation* is one run of a server. A *session* between two servers lasts as long as one
-//! connection between them. A *chunk* is the bytes that a connection delivers at once. The *lag
-//! limit* bounds the bytes that are queued for a peer.
+//! A *chunk* is the bytes that a connection delivers at once.
 
 use chatroom_sim::generate::Profile;
 

@@ -1,9 +1,5 @@
 //! The chat as a model for the explorer: clients broadcast, and after every input each server is
 //! asked for its log and for the servers that are alive.
-//!
-//! The *explorer* is the model checker. It never fires a timer that is due at or after the
-//! *horizon*. An *incarnation* is one run of a server, and a *session* between two servers lasts as
-//! long as one connection between them.
 
 use super::judge::{
     ACCURACY, COMPLETENESS, EMPTY_START, FIFO, INCARNATION_ORDER, NO_CREATION, NO_DUPLICATION, OWN,

@@ -1,7 +1,6 @@
 //! Generates the commands of clients and the limits of servers.
 //!
-//! A *plan* lists the requests and faults of one simulated run. Each *host* (simulated server) has
-//! numbered clients.
+//! Each host has numbered clients.
 
 use super::Setup;
 use super::payload::{garbage, text};

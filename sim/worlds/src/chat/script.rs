@@ -1,7 +1,7 @@
 //! Runs the lab's scripts, which consist of master.py's commands, on a simulated grid.
 //!
 //! master.py is the *master*: the course's program that starts and crashes servers, and sends them
-//! a script's requests. A *plan* lists the requests and faults of one simulated run.
+//! a script's requests.
 
 use super::{Grid, Setup, server};
 use chatroom_chat::{ChatEvent, ChatServer, Config, MASTERS, MAX_SERVERS, NodeEvent};

@@ -1,8 +1,7 @@
 //! The setup of a run's servers, which is stored in the notes of the plan, and the bounds within
 //! which the checker's time limits are valid.
 //!
-//! A *plan* lists the requests and faults of one simulated run, and its *notes* are key-value
-//! settings. A *profile* selects the kinds of faults in generated plans.
+//! A *profile* selects the kinds of faults in generated plans.
 
 use super::drift;
 use chatroom_chat::{ChatServer, Config, LINKS, Limits, MASTERS, Options};

@@ -1,8 +1,7 @@
 //! The checker for atomic commit, whose servers replicate a playlist (a map from songs to URLs).
 //! AC1 to AC5 are the conditions of Bernstein, Hadzilacos and Goodman (1987), section 7.3.
 //!
-//! An *incarnation* is one run of a server. *Steps* number the events of a simulated run. A *total
-//! failure* is the failure of all servers that take part in transactions.
+//! A *total failure* is the failure of all servers that take part in transactions.
 
 use super::generate::{LAST, LAST_REQUEST};
 use super::taint::Taint;

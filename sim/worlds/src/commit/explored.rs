@@ -1,8 +1,5 @@
 //! Three-phase commit as a model for the explorer: clients add songs, and servers do no more than
 //! crash, the only fault that the protocol is designed for.
-//!
-//! The *explorer* is the model checker. It never fires a timer that is due at or after the
-//! *horizon*. The replicated state is a *playlist*, a map from songs to URLs.
 
 use super::checker::{AGREEMENT, DURABILITY, Replica, TERMINATION, VALIDITY};
 use crate::explored::{server, violated};

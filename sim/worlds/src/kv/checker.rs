@@ -1,6 +1,4 @@
 //! The properties that every run of the replicated key-value store must have.
-//!
-//! In a *session*, a client numbers its commands, so that the store can deduplicate retries.
 
 use super::changes::Changes;
 use super::fencing::Fencing;

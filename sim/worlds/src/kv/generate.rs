@@ -1,8 +1,6 @@
 //! Generates the commands of a replicated key-value store's clients.
 //!
-//! The commands go into a *plan*, the schedule of one simulated run. Each *host* (simulated server)
-//! has numbered clients. In a *session*, commands have sequence numbers, by which the store
-//! deduplicates retries.
+//! The commands go into a plan. Each host has numbered clients.
 
 use crate::paxos::{LAST, change_members, draw_durability, draw_snapshot_size, replace_member};
 use crate::slow;

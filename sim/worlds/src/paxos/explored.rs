@@ -1,8 +1,5 @@
 //! The replicated chat room as a model for the explorer: clients send messages, and all servers
 //! learn one log of them.
-//!
-//! The *explorer* is the model checker. It never fires a timer that is due at or after the
-//! *horizon*.
 
 use super::checker::{AGREEMENT, ALIKE, PROGRESS, VALIDITY};
 use crate::explored::{server, violated};

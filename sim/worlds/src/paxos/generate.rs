@@ -1,7 +1,6 @@
 //! Generates the commands of the clients of a chat on the replicated log.
 //!
-//! The commands go into a *plan*, the schedule of one simulated run. A *host* is a simulated
-//! server.
+//! The commands go into a plan.
 
 use super::chat::Chat;
 use crate::slow;

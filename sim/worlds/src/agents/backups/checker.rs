@@ -1,8 +1,7 @@
 //! Checks backups by what clients sent and read. It never looks into a server, or at a backup's
 //! data.
 //!
-//! A backup of one simulated grid is restored into another. An *operator* is a client that requests
-//! a backup or a restore.
+//! A backup of one simulated grid is restored into another.
 
 use super::generate::{self, KEYS};
 use super::transcript::{Connection, Exchange, Transcript};

@@ -1,5 +1,5 @@
-//! Generates the *plans* (schedules of requests and faults for one simulated run) that take backups
-//! of a grid, and those that restore one. Times are in milliseconds.
+//! Generates the plans that take backups of a grid, and those that restore one. Times are in
+//! milliseconds.
 
 use super::agents::{composition, is_sink_on_one_server};
 use super::{Grid, MINUTE, NOTE, WALL_CLOCK};

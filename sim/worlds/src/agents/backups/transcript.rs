@@ -1,7 +1,6 @@
 //! Records what clients send and read, with the simulator's true time.
 //!
-//! An *operator* is a client that backs up or restores. It uses *frames*, which begin with their
-//! length, instead of lines.
+//! An operator uses *frames*, which begin with their length, instead of lines.
 
 use super::generate::OPERATOR;
 use chatroom_machine::{Instant, Machine};

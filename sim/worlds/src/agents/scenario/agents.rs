@@ -1,5 +1,4 @@
-//! The agents (replicated state machines) that only the simulator's scenarios use. A *plan* lists
-//! the requests and faults of one simulated run in advance.
+//! The agents (replicated state machines) that only the simulator's scenarios use.
 
 use chatroom_agents::{Address, Agent, Key, Turn};
 use chatroom_machine::Duration;

@@ -1,7 +1,6 @@
-//! Generates the *plans* (schedules of requests and faults) of scenarios, which each stress one
-//! guarantee of agents. Most of these plans have a few faults that are seconds apart: between the
-//! dense faults of other plans no lock expires undisturbed, and the checker can demand little
-//! availability.
+//! Generates the plans of scenarios, which each stress one guarantee of agents. Most of these plans
+//! have a few faults that are seconds apart: between the dense faults of other plans no lock
+//! expires undisturbed, and the checker can demand little availability.
 
 mod cuts;
 mod reads;

@@ -1,6 +1,6 @@
 //! Scenarios: small clusters and workloads that each stress one guarantee of agents (replicated
-//! state machines that exchange messages). A *plan*, the schedule of one simulated run, selects and
-//! configures its scenario through *notes*, which are key-value settings.
+//! state machines that exchange messages). A plan selects and configures its scenario through its
+//! notes.
 //!
 //! Without `--grid`, five seeds in eight, in every profile but `bytes`, run a scenario: clients
 //! that compete for locks, retry in sessions, or read and watch keys while shards split; a lost

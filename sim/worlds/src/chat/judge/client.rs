@@ -1,6 +1,4 @@
 //! The checker's view of one client's connection: what the client requested, and what it received.
-//!
-//! *Steps* number the events of a simulated run.
 
 use chatroom_machine::Instant;
 use std::collections::VecDeque;

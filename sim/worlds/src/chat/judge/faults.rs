@@ -1,8 +1,5 @@
 //! Tracks the plan's faults per host and per link, to tell when a server was justified in declaring
 //! a peer down.
-//!
-//! A *plan* lists the requests and faults of one simulated run. A *host* is a simulated computer,
-//! and an *incarnation* is one run of its server.
 
 use crate::chat::setup::drifts;
 use chatroom_chat::{HEARTBEAT, WAKEUP_SLACK};

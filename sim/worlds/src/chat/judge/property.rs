@@ -1,8 +1,5 @@
 //! The names of the properties, as violations carry them, numbered as in
 //! docs/reference/guarantees.md.
-//!
-//! An *incarnation* is one run of a server. A *session* between two servers lasts as long as one
-//! connection between them.
 
 /// Property: every entry of a log is an earlier broadcast, byte for byte.
 pub const NO_CREATION: &str = "1-no-creation";

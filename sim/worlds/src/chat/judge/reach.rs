@@ -1,8 +1,7 @@
 //! Checks failure detection, for completeness and accuracy (properties 10 and 11), and resource
 //! limits (property 12).
 //!
-//! The properties are numbered as in docs/reference/guarantees.md. The *lag limit* bounds the bytes
-//! that are queued for a peer.
+//! The properties are numbered as in docs/reference/guarantees.md.
 
 use super::client::WatchEvent;
 use super::{

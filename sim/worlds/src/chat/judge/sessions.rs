@@ -1,8 +1,7 @@
 //! Checks message delivery: nothing is invented, duplicated, reordered or lost within a session
 //! (properties 1 to 4 and 6 to 8).
 //!
-//! The properties are numbered as in docs/reference/guarantees.md. An *incarnation* is one run of a
-//! server. A *session* between two servers lasts as long as one connection between them.
+//! The properties are numbered as in docs/reference/guarantees.md.
 
 use super::client::WatchEvent;
 use super::state::{Broadcast, Position, Side};

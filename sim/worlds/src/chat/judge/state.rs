@@ -1,8 +1,8 @@
 //! The state of the checker: incarnations with their broadcasts and logs, and links with their
 //! sessions.
 //!
-//! An *incarnation* is one run of a server. A *link* is a connection, and its *session* is the time
-//! during which a server considers the peer on it to be up.
+//! A *link* is a connection, and its *session* is the time during which a server considers the peer
+//! on it to be up.
 
 use super::client::{ClientState, WatchEvent};
 use chatroom_chat::{HEARTBEAT, SUSPICION};

@@ -1,7 +1,4 @@
 //! Generates clients that repeat their requests in sessions, while shards split and merge.
-//!
-//! A request in a *session* carries the session's id and a sequence number, by which an agent's
-//! replica group deduplicates it.
 
 use super::{Scenario, Script};
 use chatroom_sim::generate::{MS, WARM_UP};

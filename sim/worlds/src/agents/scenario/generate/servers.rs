@@ -1,7 +1,6 @@
 //! Generates plans in which an operator adds a server, splits an agent, and removes a server.
 //!
-//! A *plan* is the schedule of one simulated run, and a *host* is a simulated server. To split an
-//! *agent*, a replicated state machine, is to give it more shards.
+//! To split an agent is to give it more shards.
 
 use super::Script;
 use crate::agents::scenario::{INITIAL_SERVERS, Scenario};
