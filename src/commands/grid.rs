@@ -380,7 +380,7 @@ impl Operator {
     fn plan_of_old_server(&mut self) -> Result<Vec<String>, Failure> {
         let reply = self.request_with_retries(&(self.orders() + "@grid plan\n"));
         match reply.map_err(RequestError::into_failure) {
-            // Release 502d186 quotes the item that it does not know.
+            // A server that supports only format 0 quotes the item that it does not know.
             Err(failure) if self.states_size && failure.message().starts_with("\"servers ") => {
                 self.states_size = false;
                 self.plan_of_old_server()

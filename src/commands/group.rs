@@ -32,7 +32,7 @@ impl Member {
     /// Returns why the server is not ready, as it says itself.
     fn unready(&self) -> Option<String> {
         let lacks_quorum = || {
-            // Servers of release 01babe3 have no field `unready`.
+            // Servers of the first 0.1.0 release have no field `unready`.
             let decides = self.field("quorum") != Some("false") || self.field("leader").is_some();
             (!decides).then_some("no quorum")
         };
@@ -370,7 +370,8 @@ id  address          role           sees  newest link  slots behind  certificate
             says(&format!("{new} unready=no%20leader%20is%20known:%20100%25")),
             Some("not ready: no leader is known: 100%".into())
         );
-        // A server of release 01babe3, which may follow a leader without a majority of its own.
+        // A server of the first 0.1.0 release, which may follow a leader without a majority of its
+        // own.
         let old = "id=0 role=follower quorum=false leader=";
         assert_eq!(
             says(&format!("{old}-")),

@@ -306,7 +306,7 @@ impl WriteOptions {
         condition: Condition<'_>,
         value: &[u8],
     ) -> Result<bool, Stop> {
-        // Release 01babe3 has no transactions.
+        // The first 0.1.0 release has no transactions.
         let is_plain = self.ttl.is_none() && self.if_revision.is_none() && !self.print_revision;
         let mut txn = match condition {
             Condition::Any if is_plain => return Ok(store.put(key, value).map(|()| true)?),

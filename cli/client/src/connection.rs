@@ -133,7 +133,7 @@ impl Connection {
             error
         })?;
         new.has_codes = first == b"codes";
-        // Release 01babe3 does not know `codes`.
+        // The first 0.1.0 release does not support `codes`.
         if !new.has_codes && !first.starts_with(b"error ") {
             return Err(Error::unexpected(&first));
         }

@@ -206,8 +206,8 @@ impl Watch {
                 _ => self.link.fail_over(),
             }
         }
-        // A short wait finds a server that works within the timeout. Agents of release 502d186
-        // answer a plain `watch` at once, and earlier releases of `--protocol kv` know no other.
+        // A short wait finds a server that works within the timeout. Agents in format 0 answer a
+        // plain `watch` at once, and earlier releases of `--protocol kv` know no other.
         if self.link.service.agent().is_some() {
             let request = self.request("wait 1000 watch");
             match self.link.ask(call, &request, Retry::Freely) {

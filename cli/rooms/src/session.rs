@@ -35,9 +35,9 @@ impl fmt::Display for Full {
 
 impl core::error::Error for Full {}
 
-/// Returns whether an error reply says that a message was too long. This is for servers of release
-/// 01babe3, which send no error codes. Pass the reply without its leading word `error`. The
-/// connection stays usable after such an error.
+/// Returns whether an error reply says that a message was too long. This is for servers of the
+/// first 0.1.0 release, which send no error codes. Pass the reply without its leading word `error`.
+/// The connection stays usable after such an error.
 #[must_use]
 pub fn is_too_long(error: &str) -> bool {
     let begins = ["a text of ", "a line longer than "];

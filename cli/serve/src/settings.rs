@@ -15,18 +15,18 @@ use std::str::FromStr;
 pub const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), "+budget");
 
 /// The numbers of earlier releases, each with the version of its agents' messages. A recording
-/// contains both. 01babe3, 502d186 and 2b7bf95 share the first number, and their suffixes differ.
+/// contains both. Three releases share the first number, and their suffixes differ.
 pub(crate) const RELEASES: &[(&str, u32)] = &[("0.1.0", 2), ("0.1.1", 3), ("0.1.2", 4)];
 
-/// The version suffix of release 502d186, whose servers announced their limits, but had no memory
-/// budget for clients and no connection slots for operators.
+/// The version suffix of the second 0.1.0 release, whose servers announced their limits, but had no
+/// memory budget for clients and no connection slots for operators.
 pub(crate) const WITHOUT_BUDGET: &str = "+limits";
 
 /// The name of the memory budget for clients, as an option and in the header of a recording.
 pub(crate) const CLIENT_MEMORY: &str = "max-client-memory";
 
-/// The version in the recordings of release 01babe3, whose servers did not announce their limits to
-/// peers. A replay of its recordings must leave out that announcement too.
+/// The version in the recordings of the first 0.1.0 release, whose servers did not announce their
+/// limits to peers. A replay of its recordings must leave out that announcement too.
 pub const WITHOUT_LIMITS: &str = "0.1.0";
 
 /// The maximum of every timeout and interval, in milliseconds. The core has the same bound.
@@ -166,8 +166,8 @@ macro_rules! settings {
         /// Returns the header of a recording, from which a replay rebuilds the server: the
         /// program's name and version, then one `NAME VALUE` per line, with times in microseconds.
         ///
-        /// Release 01babe3 accepts exactly these lines, in this order. So a setting that it does
-        /// not know belongs at the end, and only if it differs from its default.
+        /// The first 0.1.0 release accepts exactly these lines, in this order. So a setting that it
+        /// does not know belongs at the end, and only if it differs from its default.
         #[must_use]
         pub fn header(config: &Config) -> String {
             header_of(config, &config.protocol)

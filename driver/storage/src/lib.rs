@@ -64,7 +64,7 @@
 //!
 //! A truncated or deleted file can look like a torn last batch. To tell them apart, a small
 //! *extents file* records what each volume must contain, and recovery fails if it finds less.
-//! Without that file, as in directories of release 01babe3, the check is skipped.
+//! Without that file, as in directories of the first 0.1.0 release, the check is skipped.
 //!
 //! The file is named `NAME-18446744073709551615.log.new` after the first volume. It holds two
 //! copies of a header and one record, in the format above. For each volume, the record has the

@@ -29,7 +29,7 @@ pub enum Holder {
     /// The server with this id: `node/ID`.
     Node(u32),
     /// A client with this role: `client/ROLE`. The role `write` is parsed from `write` or `speak`,
-    /// and always written as `speak`, the only name that releases 01babe3 and 502d186 know.
+    /// and always written as `speak`, the only name that the first two 0.1.0 releases know.
     Client(Role),
 }
 

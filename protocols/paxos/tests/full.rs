@@ -24,8 +24,8 @@ fn full_service_still_has_a_snapshot() {
         fill::<ChatRoom>(|index, value| format!("{index} {value}")),
         fill::<OrderedChat>(|_, value| value.into()),
     ] {
-        // Release 502d186 reads records of 64 MiB, of which sessions and the state of the log
-        // itself need a part.
+        // The second 0.1.0 release reads records of 64 MiB, of which sessions and the state of the
+        // log itself need a part.
         assert!((39 << 20..56 << 20).contains(&size), "{size}");
     }
 }
