@@ -1,4 +1,4 @@
-# Rules for ast-grep, which .ci/lint runs. Each forbids a form that saves a line and is harder to read.
+# Rules for ast-grep, which .ci/lint runs. Each forbids a form that makes the code harder to read.
 id: one-let-binds-one-thing
 language: rust
 severity: error
@@ -41,3 +41,37 @@ message: Name this after what it holds.
 rule:
   kind: identifier
   regex: ^it$
+---
+id: format-has-capabilities
+language: rust
+severity: error
+message: Name this capability in protocols/agents/src/format.rs, instead of comparing versions.
+rule:
+  kind: binary_expression
+  has:
+    regex: ^(\w+::)*Format::V\d+( as \w+)?$
+---
+id: injected-bugs-compile-away
+language: rust
+severity: error
+message: Call `injects`, which compiles away in server-only builds.
+files: ["protocols/**"]
+rule:
+  kind: field_expression
+  has: { field: field, regex: ^injected_bug$ }
+  not:
+    inside:
+      kind: function_item
+      has: { field: name, regex: ^injects$ }
+      stopBy: end
+---
+id: comment-names-a-version
+language: rust
+severity: error
+message: Name a release number, format or protocol version instead of a commit.
+ignores: ["tests/released/**"]
+rule:
+  kind: line_comment
+  # Seven hex digits, except in the path of a released sample.
+  regex: '[ (`][0-9a-f]{7}([^\w/]|$)'
+  not: { regex: '\b([0-9]{7}|[a-f]{7})\b' }
