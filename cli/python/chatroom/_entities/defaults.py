@@ -1,8 +1,7 @@
-"""Tells a default that is always the same from one that is generated, such as a token or a date.
+"""Distinguishes constant defaults from generated ones, such as a token or a date.
 
-Samples can't tell them apart: `date.today` looks constant all day. So this looks at what a factory
-refers to, and takes whatever it does not know for a source of new values. To err on that side only
-stores a state that need not be stored.
+Sampling would not work, since `date.today` looks constant all day. Instead, this module inspects what a factory refers
+to, and assumes that anything unknown generates new values. At worst, a state is then stored unnecessarily.
 """
 
 from __future__ import annotations
@@ -107,7 +106,7 @@ def _construction(cls: type) -> Iterator[object]:
     hooks = [
         member
         for name, member in members
-        if name in ("__init__", "__post_init__") and not _is_synthetic(member)
+        if name in ("__init__", "__post_init__") and not is_generated_init(member)
     ]
     if hooks:
         # They can reach every other member through `self`.
@@ -123,6 +122,7 @@ def _model_construction(model: Any) -> Iterator[object]:
         yield _UNKNOWN
 
 
-def _is_synthetic(method: object) -> bool:
+def is_generated_init(method: object) -> bool:
     """Recognizes the `__init__` that `dataclass` writes, which only assigns the fields."""
+    # `dataclass` compiles that method from a string.
     return isinstance(method, FunctionType) and method.__code__.co_filename == "<string>"

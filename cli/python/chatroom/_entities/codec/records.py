@@ -13,6 +13,7 @@ from abc import abstractmethod
 from collections.abc import Callable, Collection
 from typing import Any
 
+from ..defaults import is_generated_init
 from ..hints import is_pydantic_field
 from ..wire import Mismatch, expected, message
 from . import changes, guesses, marks, trust
@@ -262,11 +263,9 @@ class Dataclass(ExactDataclass):
         return value
 
     def _is_ordinary(self) -> bool:
-        # `dataclass` compiles its own constructor from a string.
         kind: Any = self.kind
-        is_generated = inspect.isfunction(kind.__init__) and kind.__init__.__code__.co_filename == "<string>"
         is_hooked = kind.__setattr__ is not object.__setattr__ and not kind.__dataclass_params__.frozen
-        return self._has_dict and is_generated and not (self.validates or is_hooked)
+        return self._has_dict and is_generated_init(kind.__init__) and not (self.validates or is_hooked)
 
     def _construct(self, value: Any, fields: dict[str, Any], given: Collection[str] = ()) -> None:
         later = {name: fields.pop(name) for name in self._not_in_init if name in fields}
