@@ -1,13 +1,14 @@
-"""Clients of a grid: of its key-value store, its chat, its agents and its entities.
+"""Clients for a grid's key-value store, chat, agents and entities. A *grid* is a cluster of Chatroom servers.
 
     with chatroom.Store("10000,10001,10002") as store:
         store.put("greeting", "hello")
 
-`chatroom.aio` has the same classes for asyncio. A client connects at its first call, prefers the
-server that leads, and moves on when its server fails. Every call ends within its time limit, and
-none takes effect twice: after an `Error` it had no effect, unless that is an `UncertainError`.
+`chatroom.aio` has the same classes for asyncio. A client connects on its first call, prefers the leader, and fails over
+when its server fails. Every call finishes within its timeout and takes effect at most once. A call that raises an
+`Error` had no effect, unless the error is an `UncertainError`.
 
-The decorator `entity` defines a type of entities: durable objects that `chatroom run` serves.
+The `entity` decorator defines an entity type. Entities are durable objects that `chatroom run` serves. The glossary in
+docs/start/concepts.md defines the other terms used here.
 """
 
 from . import _startup  # noqa: F401 (it must precede the imports that it protects)

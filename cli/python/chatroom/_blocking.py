@@ -1,4 +1,4 @@
-"""The clients whose calls block."""
+"""The blocking clients."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ class _Client(Generic[C]):
         self._turns = Turns(core)
 
     def close(self) -> None:
-        """Ends the connection, after the call in progress. A further call opens another."""
+        """Closes the connection once the call in progress has finished. A later call reconnects."""
         self._turns.close(self.timeout)
 
     def __enter__(self) -> Self:
@@ -89,7 +89,7 @@ class _Stream(_Client[S], Generic[S, T]):
         super().__init__(core, timeout)
 
     def close(self) -> None:
-        """Ends the connection and the iteration, also one that waits."""
+        """Closes the connection and ends the iteration, even if it is waiting for an item."""
         self._core.closings += 1
         self._turns.wake_all()
         self._turns.close()
@@ -120,16 +120,16 @@ class _Stream(_Client[S], Generic[S, T]):
 
 
 class Watch(_Stream[WatchCore, Change]):
-    """The changes to keys with a prefix: in order, each once and without a gap.
+    """The changes to the keys with a given prefix, delivered in order, without duplicates or gaps.
 
-    As an iterator it waits for the next change, and can be continued after `UnavailableError`.
-    `ExpiredError` means that the store no longer has the next change: scan again.
+    Iterating blocks until the next change, and can continue after an `UnavailableError`. `ExpiredError` means that the
+    store has discarded the next change, so you need to scan again.
     """
 
     def poll(self) -> list[Change]:
-        """Returns the next changes, up to the end of a revision, or none after about a second.
+        """Returns the next changes, up to the end of a revision, or no changes after waiting about a second.
 
-        That second is added to the time limit.
+        That wait is added to the timeout.
         """
         changes: list[Change] = []
         try:
@@ -141,33 +141,32 @@ class Watch(_Stream[WatchCore, Change]):
 
     @property
     def revision(self) -> int:
-        """The revision up to which all changes were returned. A watch can continue after it."""
+        """The revision up to which all changes have been returned. A new watch can resume after it."""
         return self._core.revision()
 
 
 class Store(_Pipelined[StoreCaller]):
-    """A client of the replicated key-value store: `--protocol kv`, or the `kv` agent `agent`.
+    """A client for the replicated key-value store: either `--protocol kv`, or the `kv` agent named by `agent`.
 
-    `servers` are master ports, as in `"10000,10001"` or `["alpha:10000", "beta:10000"]`. Keys and
-    values are bytes, or text that is sent as UTF-8. All calls are linearizable. A change is
-    repeated in a session until it is answered, so it takes effect once.
+    `servers` lists the servers' master (client) ports, as in `"10000,10001"` or `["alpha:10000", "beta:10000"]`. Keys
+    and values are bytes, or text that is sent as UTF-8. All calls are linearizable. A write is retried until it is
+    answered, and the client's session ensures that it takes effect only once.
 
     The following also holds for `Chat`, `Agent` and the clients in `chatroom.aio`:
 
-    - Threads, tasks and event loops may share a client. Requests are sent in the order of their
-      arrival, and any wait counts towards their time limit. After a fork, the child opens its own
-      connection and session.
+    - Threads, tasks and event loops may share a client. Requests are sent in arrival order, and time spent queuing
+      counts towards the timeout. After a fork, the child opens its own connection and session.
     - A call that is cancelled, or interrupted by an exception such as `KeyboardInterrupt`, may
       still take effect once, and the client stays usable. A store's watch then continues with the
       first change that it has not returned. A chat's watch loses nothing if it was waiting, and
       otherwise reports `reconnected`.
-    - `close` ends a watch's iteration within about 0.1 s, also from a signal handler. Other clients
-      finish the call in progress first. With asyncio, you await every method but `close`.
-    - If a signal handler makes a call during another one, it uses a second connection and session,
-      so it can revoke a lease. A watch raises `UnavailableError` instead. The same goes for a call
-      from one event loop while another is stopped in the middle of a call.
-    - If a host name has several addresses, they divide the time of each attempt to connect. Those
-      that have failed before are tried last.
+    - `close` ends a watch's iteration within about 0.1 s, even when called from a signal handler. Other clients finish
+      the call in progress first. With asyncio, you await every method but `close`.
+    - If a signal handler makes a call while another call is in progress, the client uses a second connection and
+      session, so the handler can revoke a lease. A watch raises `UnavailableError` instead. The same applies to
+      a call from one event loop while another loop is stopped in the middle of a call.
+    - If a host name resolves to several addresses, the time for each connection attempt is divided among them.
+      Addresses that have failed before are tried last.
     """
 
     def __init__(
@@ -206,10 +205,10 @@ class Store(_Pipelined[StoreCaller]):
     _page = _blocking(StoreCaller.page)
 
     def scan(self, prefix: Data = b"") -> Iterator[tuple[bytes, bytes]]:
-        """Yields the pairs whose keys begin with `prefix`, in the order of their keys.
+        """Yields the key-value pairs whose keys begin with `prefix`, in key order.
 
-        They are read in pages of some 64 KiB, each a call of its own, so others may write in
-        between. To miss none of that, watch from a revision that was taken before the scan.
+        Pairs are fetched in pages of about 64 KiB. Each page is a separate call, so other clients may write between
+        pages. To see all of those writes, get the revision before the scan and watch from there.
         """
         pairs, has_more = self._page(prefix)
         yield from pairs
@@ -218,19 +217,19 @@ class Store(_Pipelined[StoreCaller]):
             yield from pairs
 
     def watch(self, prefix: Data = b"", after: int | None = None) -> Watch:
-        """Returns the changes after a revision, or from now on, on a connection of their own."""
+        """Watches the changes after a revision, or from now on, using a dedicated connection."""
         after = self.revision() if after is None else after
         core = WatchCore(self._core.link.for_watcher(), prefix, after)
         return Watch(core, self.timeout)
 
 
 class Events(_Stream[EventsCore, Event]):
-    """The events of a chat. As an iterator it waits, and can be continued after an error."""
+    """The events of a chat. Iterating blocks until the next event, and can continue after an error."""
 
     def poll(self) -> Event | None:
         """Returns the next event, or None if there was none for about a second.
 
-        That second is added to the time limit.
+        That wait is added to the timeout.
         """
         events: list[Event] = []
         try:
@@ -244,7 +243,7 @@ class Events(_Stream[EventsCore, Event]):
 
 
 class Chat(_Client[ChatCore]):
-    """A client of a chat (`--protocol chat`), with the arguments of `Store`."""
+    """A client for a chat (`--protocol chat`). Takes the same arguments as `Store`."""
 
     def __init__(
         self,
@@ -263,14 +262,14 @@ class Chat(_Client[ChatCore]):
     alive = _blocking(ChatCore.alive)
 
     def watch(self, past: int = 0) -> Events:
-        """Returns the last `past` events and all further ones, on a connection of their own."""
+        """Returns the last `past` events followed by all future events, using a dedicated connection."""
         events = Events(EventsCore(self._core.link.for_watcher()), self.timeout)
         events._subscribe(past)
         return events
 
 
 class Agent(_Pipelined[AgentCaller]):
-    """A client of the agent with this name, with the other arguments of `Store`."""
+    """A client for the named agent. The other arguments are the same as for `Store`."""
 
     def __init__(
         self,
@@ -289,14 +288,14 @@ class Agent(_Pipelined[AgentCaller]):
 
 
 class Subscription(_Stream[SubscriptionCore, EntityEvent]):
-    """The events of one entity: in order, each once and without a gap, even if servers fail.
+    """The events of one entity, delivered in order, without duplicates or gaps, even if servers fail.
 
-    As an iterator it waits for the next event, and can be continued after `UnavailableError`.
-    `ExpiredError` means that the next event is no longer retained, or that the type was restored or has lost its state.
+    Iterating blocks until the next event, and can continue after an `UnavailableError`. `ExpiredError` means that the
+    next event is no longer retained, or that the entity type was restored from a backup or has lost its state.
     """
 
     def poll(self) -> list[EntityEvent]:
-        """Returns the next events, or none after about a second, which is added to the time limit."""
+        """Returns the next events, or no events after waiting about a second. That wait is added to the timeout."""
         events: list[EntityEvent] = []
         try:
             self._take(events, limit=None, closings=self._core.closings)
@@ -307,21 +306,24 @@ class Subscription(_Stream[SubscriptionCore, EntityEvent]):
 
     @property
     def last(self) -> int:
-        """The number up to which all events were returned. Another subscription can continue after it."""
+        """The event number up to which all events have been returned. A new subscription can resume after it."""
         return self._core.last()
 
     @property
     def position(self) -> str:
-        """`last` with the name of its history. To continue after it also shows a new grid, and a gap after 0."""
+        """`last`, combined with an identifier of the stream's history.
+
+        Unlike resuming from a bare number, resuming from a position detects a recreated grid, and a gap after 0.
+        """
         return self._core.position()
 
 
 class Entities(_Client[Calls]):
-    """A client of entities. Threads may share it, and a slow call delays no other.
+    """A client for entities. Threads may share it, and a slow call does not delay other calls.
 
-    It repeats a call at other servers until `timeout` seconds have passed, and the call takes effect once.
+    A call is retried on other servers until `timeout` seconds have passed, and takes effect only once.
 
-    It waits for a server that is still starting, and has up to 1,024 calls in flight. Its methods may raise:
+    The client waits for a server that is still starting, and allows up to 1,024 calls in flight. Its methods may raise:
 
     - `Refused` or `FailedError`: the handler refused the call, or failed.
     - `InvalidError`: the key or an argument is wrong. The message names it.
@@ -332,14 +334,14 @@ class Entities(_Client[Calls]):
     - `ForbiddenError`: the certificate is not accepted, or its role is too low.
     - `ExpiredError`: the event or the result is no longer retained.
     - `UnavailableError`: no server accepted the call in time, so it had no effect.
-    - `UncertainError`: the call has no result yet, but may have taken effect or may still do so; or it took effect,
-      but its result has the wrong type. Repeating it is safe only if it had an idempotency key.
+    - `UncertainError`: either the call has no result yet, and may have taken effect or may still do so; or it took
+      effect, but the result has the wrong type. Retrying is safe only if the call had an idempotency key.
 
-    A caller, `start`, `result` and `find` need version 0.1.1 on all servers. Until then they raise
-    `UnavailableError`, or for `result` an `UncertainError`.
+    Setting a caller, and the methods `start`, `result` and `find`, require version 0.1.1 on all servers. With older
+    servers they raise `UnavailableError`, except that `result` raises `UncertainError`.
 
-    With this in `pyproject.toml`, mypy checks the handler names, arguments and results of calls, sends and timers,
-    and the fields and values in `find`. Other type checkers accept any call.
+    With the following in `pyproject.toml`, mypy checks the handler names, arguments and results of calls, sends and
+    timers, and the fields and values in `find`. Other type checkers accept any call.
 
     ```toml
     [tool.mypy]
@@ -380,14 +382,14 @@ class Entities(_Client[Calls]):
         caller: str | None = None,
         traceparent: str | None = None,
     ) -> Ref[T]:
-        """Returns an entity whose methods call its handlers: `client.get(Account, "ann").deposit(5)`.
+        """Returns a proxy whose methods call an entity's handlers: `client.get(Account, "ann").deposit(5)`.
 
-        A type that is given by name takes only keyword arguments. Calls of one entity with the same
-        `idempotency_key` take effect once and get the same result, even from different processes.
-        `caller` becomes `ctx.caller`. `traceparent` is by default that of OpenTelemetry's current span.
+        If you pass the type's name instead of its class, the methods take only keyword arguments. Calls to one entity
+        with the same `idempotency_key` take effect once and get the same result, even from different processes.
+        `caller` becomes `ctx.caller`. `traceparent` defaults to the current OpenTelemetry span.
 
-        An idempotency key holds for the type's retention, and takes room in the quota for that long. Servers take
-        the client's word for the `caller`, and keep each caller's idempotency keys apart.
+        An idempotency key is remembered for the type's retention period, and counts towards the quota for that long.
+        Servers trust the `caller` that the client gives, and scope idempotency keys to each caller.
         """
         options = Options(idempotency_key, caller, traceparent)
         return Ref(entity, key, functools.partial(self._request, Requester.call, options=options))
@@ -421,7 +423,7 @@ class Entities(_Client[Calls]):
         caller: str | None = None,
         traceparent: str | None = None,
     ) -> Starter[T]:
-        """As `get`, but a method returns as soon as its call is durable, with a `Started` that has the result later."""
+        """Like `get`, but each method returns a `Started`, a handle to the result, as soon as the call is durable."""
 
         def submit(invocation: Invocation) -> Started[Any]:
             options = Options(idempotency_key, caller, traceparent).with_key()
@@ -441,9 +443,9 @@ class Entities(_Client[Calls]):
         caller: str | None = None,
         timeout: float | None = None,
     ) -> Any:
-        """As `Started.result`, for the call with this `id` and `caller`. Raises `ExpiredError` if there is none.
+        """Like `Started.result`, for the call with this `id` and `caller`. Raises `ExpiredError` if there is none.
 
-        The value is plain JSON data, unless `handler` names the handler whose annotation it has.
+        The value is plain JSON data. Pass `handler` to decode it according to that handler's return annotation.
         """
         return self._request(Requester.result, earlier_call(entity, key, handler), Options(id, caller, None), timeout)
 
@@ -455,7 +457,7 @@ class Entities(_Client[Calls]):
         return Found(parse_query(entity, conditions), functools.partial(self._request, Requester.find))
 
     def keys(self, entity: type[Any] | str) -> Iterator[str]:
-        """Yields the keys that have a state, in order. They are read in pages, so others may write in between."""
+        """Yields the keys that have a state, in order. Keys are fetched in pages, and writes may happen in between."""
         after = ""
         while keys := self._request(Requester.keys, entity, after):
             yield from keys
@@ -466,9 +468,9 @@ class Entities(_Client[Calls]):
         return driver.run(steps(Requester(self._turns, driver, self.timeout), *args, **kwargs))
 
     def events(self, entity: type[Any] | str, key: str, after: int | str | None = 0) -> Subscription:
-        """Returns an entity's events after a number or a subscription's `position`, on a connection of their own.
+        """Subscribes to an entity's events after an event number or a `position`, using a dedicated connection.
 
-        With 0 they begin at the oldest retained event, and with None at the next one to be published.
+        Pass 0 to start at the oldest retained event, or None to start at the next event to be published.
         """
         events = Subscription(SubscriptionCore(self._core.link.spare(), entity, key, after), self.timeout)
         try:

@@ -1,4 +1,4 @@
-"""Name lookup, TCP and TLS as steps, on sockets that never block."""
+"""Name resolution, TCP and TLS on non-blocking sockets, written as generators for a driver to run."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The calls of the services that speak lines: chats and agents."""
+"""Calls to the line-based services: chats and agents."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ _EVENT = re.compile(r"(delivered|up|down|gap) ([0-9]+)(?: (.*))?", re.DOTALL)
 
 
 class Event(NamedTuple):
-    """What happens in a chat. `kind` is one of these:
+    """An event in a chat. `kind` is one of the following:
 
     - `delivered`: `text`, which `server` broadcast, was added to the log.
     - `up`, `down`: `server` came up or went down.
-    - `gap`: the watched server has missed `missed` texts of `server`.
-    - `reconnected`: the events continue on a new connection. Texts have no numbers from which to
-      resume, so some may be missing or come again here.
+    - `gap`: the watched server has missed `missed` messages from `server`.
+    - `reconnected`: the events continue on a new connection. Messages have no sequence numbers to resume from, so some
+      may be lost or duplicated at this point.
     """
 
     kind: str
@@ -63,11 +63,11 @@ class AgentCaller(Caller):
     """The messages to an agent."""
 
     def ask(self, message: str) -> Steps[str]:
-        """Sends a message of one line, without white space at its ends, and returns the answer.
+        """Sends a one-line message, without leading or trailing whitespace, and returns the answer.
 
-        It is repeated in a session, so it takes effect once. To a server without sessions it is
-        sent only once. Without an answer this raises `UncertainError`. An answer that begins with
-        `error` is a `RejectedError`, unless it has a code.
+        The message is retried within a session, so it takes effect only once. If the server does not support sessions,
+        the message is not retried. Raises `UncertainError` if no answer arrives. An answer that begins with `error`
+        raises `RejectedError`, unless it carries an error code.
         """
         line = _one_line(message).encode().strip()
         if line.startswith(b"agent ") or line in {b"codes", b"status"}:
@@ -80,17 +80,16 @@ class ChatCore(Core):
     """The commands of a chat."""
 
     def say(self, text: str) -> Steps[None]:
-        """Broadcasts a line, without white space at its end.
+        """Broadcasts a line, without trailing whitespace.
 
-        Returns once it is in the server's log, which in total order means that it is never lost.
-        Chats have no sessions, so it is sent once: without a confirmation this raises
-        `UncertainError`.
+        Returns once the line is in the server's log. In a totally ordered chat, it can then never be lost. Chats have
+        no sessions, so the line is not retried, and `UncertainError` is raised if no confirmation arrives.
         """
         # A broadcast has no reply, but the next command waits for it.
         yield from self._ask(f"broadcast {_one_line(text)}\nalive\n", Repeat.NEVER, b"alive ")
 
     def log(self) -> Steps[str]:
-        """Returns all texts in the server's log, joined by commas."""
+        """Returns all messages in the server's log, joined by commas."""
         return (yield from self._ask("get\n", Repeat.FREELY, b"messages ")).decode(errors="replace")
 
     def alive(self) -> Steps[list[int]]:

@@ -1,4 +1,4 @@
-"""Which of a name's addresses a client connects to."""
+"""Chooses which of a host name's addresses to connect to."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Why a call failed: one class for each code of the protocol."""
+"""The client's exceptions: one class for each error code of the protocol."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class FullError(Error):
 
 
 class UnavailableError(Error):
-    """No server could answer within the time limit."""
+    """No server could answer within the timeout."""
 
     code = "unavailable"
 
@@ -48,13 +48,13 @@ class UncertainError(Error):
 
 
 class RejectedError(Error):
-    """The command does not fit the state, or an agent answered with an error."""
+    """The command conflicts with the current state, or an agent answered with an error."""
 
     code = "rejected"
 
 
 class ExpiredError(Error):
-    """The lease or the revision is not there any more."""
+    """The lease or the revision has expired."""
 
     code = "expired"
 

@@ -1,4 +1,4 @@
-"""Which server a client uses, and when it repeats a request."""
+"""Server selection and retries."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""How the requests of several calls are in flight on one connection.
+"""Pipelines the requests of several calls on one connection.
 
-There is no background thread or task: the call that has the turn sends and receives for all, until
-it has its own reply. If it is interrupted, the next call sends the rest again on a new connection.
+There is no background thread or task. One call at a time has the turn: it does the I/O for all calls until its own
+reply arrives. If that call is interrupted, the next call resends the outstanding requests on a new connection.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Keeps the working directory out of a worker's own imports. The package imports this module first.
 
-`python -m` searches that folder before the standard library, so an application's queue.py would stand in for `queue`.
+`python -m` searches that directory before the standard library, so an application's queue.py would shadow `queue`.
 """
 
 import os

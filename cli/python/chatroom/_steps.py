@@ -1,8 +1,7 @@
 """The contract between the core, which never blocks, and the drivers, which wait for it.
 
-A call of the core is a generator that yields whenever it has to wait. A driver may resume it early,
-so the core checks what it waits for. To cancel the call, the driver closes the generator. Deadlines
-are times of `time.monotonic`.
+A call of the core is a generator that yields whenever it has to wait. A driver may resume it early, so the core
+rechecks its condition. To cancel the call, the driver closes the generator. Deadlines are `time.monotonic` values.
 """
 
 from __future__ import annotations

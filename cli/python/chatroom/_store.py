@@ -42,9 +42,9 @@ def _millis(seconds: float) -> int:
 
 
 class Txn:
-    """Conditions, and the writes that are made at once if all of them hold.
+    """A transaction: a set of conditions, and writes that are applied atomically if all conditions hold.
 
-    It has 1 to 128 steps, which write each key at most once. Each method returns the transaction.
+    A transaction has 1 to 128 steps, and may write each key at most once. Each method returns the transaction.
     """
 
     def __init__(self) -> None:
@@ -64,7 +64,7 @@ class Txn:
         return self
 
     def if_revision(self, key: Data, revision: int) -> Txn:
-        """Requires that a key was last written at this revision, or with 0 that it has no value."""
+        """Requires that a key was last written at this revision. Revision 0 requires that the key has no value."""
         self._conditions.append(command(b"rev", key) + b" %d" % revision)
         return self
 
@@ -73,7 +73,7 @@ class Txn:
         return self.if_equal(lock.key, lock.owner)
 
     def put_with_ttl(self, key: Data, value: Data, seconds: float) -> Txn:
-        """Sets a key that is deleted after 0.1 s to a day, unless it is written again."""
+        """Sets a key that is deleted after a TTL of 0.1 s to one day, unless it is written again."""
         self._expiring.append((seconds, command(b"", key, value)))
         return self
 
@@ -83,7 +83,7 @@ class Txn:
         return self
 
     def hold(self, lease: int, key: Data, value: Data) -> Txn:
-        """Sets the value of a key, which is deleted when the lease ends."""
+        """Sets a key and attaches it to a lease, so that the key is deleted when the lease ends."""
         self._writes.append(command(b"hold %d" % lease, key, value))
         return self
 
@@ -113,7 +113,7 @@ class StoreCaller(Caller):
         return words.counted() if words.expect(b"value", b"none") == b"value" else None
 
     def put(self, key: Data, value: Data) -> Steps[None]:
-        """Sets the value of a key, which then belongs to no lease."""
+        """Sets the value of a key, and detaches the key from any lease."""
         yield from self._decide(command(b"put", key, value))
 
     def stat(self, key: Data) -> Steps[Stat | None]:
@@ -124,15 +124,15 @@ class StoreCaller(Caller):
         return Stat(revision=words.number(), value=words.counted())
 
     def put_with_ttl(self, key: Data, value: Data, seconds: float) -> Steps[None]:
-        """Sets a key that is deleted after 0.1 s to a day, unless it is written again."""
+        """Sets a key that is deleted after a TTL of 0.1 s to one day, unless it is written again."""
         yield from self.txn(Txn().put_with_ttl(key, value, seconds))
 
     def cas(self, key: Data, old: Data, new: Data) -> Steps[bool]:
-        """Sets the value of a key if it is `old`. Returns whether it was."""
+        """Sets a key if its current value is `old`. Returns whether the key was set."""
         return self._decide(command(b"cas", key, old, new))
 
     def create(self, key: Data, value: Data) -> Steps[bool]:
-        """Sets the value of a key if it has none. Returns whether it had none."""
+        """Sets a key if it does not exist. Returns whether the key was created."""
         return self._decide(command(b"cas", key) + command(b" -", value))
 
     def delete(self, key: Data) -> Steps[bool]:
@@ -140,11 +140,11 @@ class StoreCaller(Caller):
         return self._decide(command(b"delete", key))
 
     def delete_if(self, key: Data, old: Data) -> Steps[bool]:
-        """Deletes a key if its value is `old`. Returns whether it was."""
+        """Deletes a key if its value is `old`. Returns whether the key was deleted."""
         return self._decide(command(b"cad", key, old))
 
     def txn(self, txn: Txn) -> Steps[bool]:
-        """Makes all writes at once if all conditions hold. Returns whether they did."""
+        """Applies all writes atomically if all conditions hold. Returns whether the writes were applied."""
         try:
             return (yield from self._decide(bytes(txn)))
         except UNSUPPORTED:
@@ -161,34 +161,33 @@ class StoreCaller(Caller):
             raise UncertainError(str(error)) from None
 
     def try_lock(self, key: Data, seconds: float) -> Steps[Lock | None]:
-        """Acquires a lock that expires `seconds` after its last renewal. None if the key exists."""
+        """Acquires a lock that expires `seconds` after its last renewal. Returns None if the key exists."""
         owner = os.urandom(16).hex()
         token = yield from self.commit(Txn().if_absent(key).put_with_ttl(key, owner, seconds))
         return None if token is None else Lock(key, owner, seconds, token)
 
     def renew_lock(self, lock: Lock) -> Steps[bool]:
-        """Lets the time of a lock begin again. Returns False if the lock is lost."""
+        """Restarts a lock's TTL. Returns False if the lock has been lost."""
         return self.txn(Txn().if_locked(lock).put_with_ttl(lock.key, lock.owner, lock.seconds))
 
     def unlock(self, lock: Lock) -> Steps[bool]:
-        """Releases a lock. Returns False if it was lost before."""
+        """Releases a lock. Returns False if it had already been lost."""
         return self.delete_if(lock.key, lock.owner)
 
     def lease(self, seconds: float) -> Steps[int]:
-        """Begins a lease of 0.1 s to a day, and returns its id, which any client can use.
+        """Creates a lease with a TTL of 0.1 s to one day, and returns its id, which any client can use.
 
-        It ends no earlier than that after it was last renewed; from then on, calls that use it
-        raise `ExpiredError`.
+        The lease lasts at least that long after its last renewal. Once it ends, calls that use it raise `ExpiredError`.
         """
         reply = yield from self._change(b"lease %d" % _millis(seconds))
         return Words(reply).named(b"lease")
 
     def hold(self, lease: int, key: Data, value: Data) -> Steps[None]:
-        """Sets the value of a key, which is deleted when the lease ends."""
+        """Sets a key and attaches it to a lease, so that the key is deleted when the lease ends."""
         yield from self._decide(command(b"hold %d" % lease, key, value))
 
     def renew(self, lease: int) -> Steps[None]:
-        """Lets the time of a lease begin again."""
+        """Restarts a lease's TTL."""
         yield from self._decide(b"renew %d" % lease)
 
     def revoke(self, lease: int) -> Steps[None]:
@@ -196,7 +195,7 @@ class StoreCaller(Caller):
         yield from self._decide(b"revoke %d" % lease)
 
     def revision(self) -> Steps[int]:
-        """Returns the number of the last change, after which one can watch."""
+        """Returns the revision of the latest change, which a watch can start after."""
         return Words((yield from self._read(b"revision"))).named(b"revision")
 
     def command(self, *words: Data) -> Steps[bytes]:

@@ -1,4 +1,4 @@
-"""What the watches of the store and of a chat have in common."""
+"""Code shared by store watches and chat watches."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The driver for asyncio. A socket is known to an event loop only while a call waits for it."""
+"""The driver for asyncio. A socket is registered with an event loop only while a call waits for it."""
 
 from __future__ import annotations
 

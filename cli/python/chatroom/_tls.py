@@ -18,10 +18,10 @@ _NODE = re.compile(r"spiffe://[^/:@?#]+/grid/([^/]+)/node/(?:0|[1-9][0-9]*)")
 
 
 class Tls:
-    """A client's credentials. It accepts only servers of the grid that its own certificate names.
+    """A client's TLS credentials. The client accepts only servers of the grid named in its own certificate.
 
-    The files are in PEM: the client's certificate, its key, the trusted authorities, and
-    revocation lists. `names` are the `tls-name`s of servers whose certificates have no SPIFFE id.
+    The files are in PEM format: the client's certificate, its key, the trusted CAs, and revocation lists. `names` are
+    the `tls-name`s of servers whose certificates have no SPIFFE id.
     """
 
     def __init__(
@@ -56,7 +56,7 @@ class Tls:
         self._names = {name.lower() for name in names}
 
     def check(self, certificate: Mapping[str, Any] | None) -> None:
-        """Refuses a verified certificate, as from `getpeercert`, of anybody but a server."""
+        """Rejects a verified certificate, as returned by `getpeercert`, unless it belongs to a server."""
         names = (certificate or {}).get("subjectAltName", ())
         uris = [name for kind, name in names if kind == "URI"]
         hosts = [name.lower() for kind, name in names if kind == "DNS"]

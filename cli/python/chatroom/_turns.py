@@ -1,7 +1,7 @@
 """How threads, tasks, signal handlers and forked processes share a client.
 
-A signal handler can run, and raise, between any two instructions. So there is no lock here, which it
-could wait for or leave held, and each call repairs what the one before it has left unfinished.
+A signal handler can run, and raise, between any two instructions, so it could deadlock on a lock or leave one held.
+This module therefore uses no locks, and each call cleans up whatever the previous call left unfinished.
 """
 
 from __future__ import annotations

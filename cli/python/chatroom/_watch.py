@@ -1,4 +1,4 @@
-"""Watches the store for changes, by a subscription, or by long polling if the server has none."""
+"""Watches the store for changes using a subscription, or long polling if the server does not support subscriptions."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _POLL_INTERVAL = 0.1
 class Change(NamedTuple):
     """A key that was written, or deleted if `value` is None.
 
-    All changes of a transaction, or of a lease's end, have the same revision.
+    All changes caused by one transaction, or by the end of one lease, have the same revision.
     """
 
     revision: int

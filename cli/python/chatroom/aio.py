@@ -3,7 +3,7 @@
     async with chatroom.aio.Store("10000,10001,10002") as store:
         await store.put("greeting", "hello")
 
-A call that is cancelled may still take effect, once.
+A call that is cancelled may still take effect, but at most once.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ class _Client(Generic[C]):
         self._turns = Turns(core)
 
     def close(self) -> None:
-        """Ends the connection, after the call in progress. A further call opens another."""
+        """Closes the connection once the call in progress has finished. A later call reconnects."""
         self._turns.close()
 
     async def __aenter__(self) -> Self:
@@ -100,7 +100,7 @@ class _Stream(_Client[S], Generic[S, T]):
         super().__init__(core, timeout)
 
     def close(self) -> None:
-        """Ends the connection and the iteration, also one that waits."""
+        """Closes the connection and ends the iteration, even if it is waiting for an item."""
         self._core.closings += 1
         self._turns.wake_all()
         self._turns.close()
@@ -129,23 +129,23 @@ class _Stream(_Client[S], Generic[S, T]):
 
 
 class Watch(_Stream[WatchCore, Change]):
-    """As `chatroom.Watch`."""
+    """The asyncio version of `chatroom.Watch`."""
 
     async def poll(self) -> list[Change]:
-        """Returns the next changes, up to the end of a revision, or none after about a second.
+        """Returns the next changes, up to the end of a revision, or no changes after waiting about a second.
 
-        That second is added to the time limit.
+        That wait is added to the timeout.
         """
         return await self._take(limit=None, closings=self._core.closings)
 
     @property
     def revision(self) -> int:
-        """The revision up to which all changes were returned. A watch can continue after it."""
+        """The revision up to which all changes have been returned. A new watch can resume after it."""
         return self._core.revision()
 
 
 class Store(_Pipelined[StoreCaller]):
-    """As `chatroom.Store`."""
+    """The asyncio version of `chatroom.Store`."""
 
     def __init__(
         self,
@@ -193,19 +193,19 @@ class Store(_Pipelined[StoreCaller]):
                 yield pair
 
     async def watch(self, prefix: Data = b"", after: int | None = None) -> Watch:
-        """Returns the changes after a revision, or from now on, on a connection of their own."""
+        """Watches the changes after a revision, or from now on, using a dedicated connection."""
         after = await self.revision() if after is None else after
         core = WatchCore(self._core.link.for_watcher(), prefix, after)
         return Watch(core, self.timeout)
 
 
 class Events(_Stream[EventsCore, Event]):
-    """As `chatroom.Events`."""
+    """The asyncio version of `chatroom.Events`."""
 
     async def poll(self) -> Event | None:
         """Returns the next event, or None if there was none for about a second.
 
-        That second is added to the time limit.
+        That wait is added to the timeout.
         """
         events = await self._take(limit=1, closings=self._core.closings)
         return events[0] if events else None
@@ -214,7 +214,7 @@ class Events(_Stream[EventsCore, Event]):
 
 
 class Chat(_Client[ChatCore]):
-    """As `chatroom.Chat`."""
+    """The asyncio version of `chatroom.Chat`."""
 
     def __init__(
         self,
@@ -233,14 +233,14 @@ class Chat(_Client[ChatCore]):
     alive = _awaitable(ChatCore.alive)
 
     async def watch(self, past: int = 0) -> Events:
-        """Returns the last `past` events and all further ones, on a connection of their own."""
+        """Returns the last `past` events followed by all future events, using a dedicated connection."""
         events = Events(EventsCore(self._core.link.for_watcher()), self.timeout)
         await events._subscribe(past)
         return events
 
 
 class Agent(_Pipelined[AgentCaller]):
-    """As `chatroom.Agent`."""
+    """The asyncio version of `chatroom.Agent`."""
 
     def __init__(
         self,
@@ -259,25 +259,28 @@ class Agent(_Pipelined[AgentCaller]):
 
 
 class Subscription(_Stream[SubscriptionCore, EntityEvent]):
-    """As `chatroom.Subscription`."""
+    """The asyncio version of `chatroom.Subscription`."""
 
     async def poll(self) -> list[EntityEvent]:
-        """Returns the next events, or none after about a second, which is added to the time limit."""
+        """Returns the next events, or no events after waiting about a second. That wait is added to the timeout."""
         return await self._take(limit=None, closings=self._core.closings)
 
     @property
     def last(self) -> int:
-        """The number up to which all events were returned. Another subscription can continue after it."""
+        """The event number up to which all events have been returned. A new subscription can resume after it."""
         return self._core.last()
 
     @property
     def position(self) -> str:
-        """`last` with the name of its history. To continue after it also shows a new grid, and a gap after 0."""
+        """`last`, combined with an identifier of the stream's history.
+
+        Unlike resuming from a bare number, resuming from a position detects a recreated grid, and a gap after 0.
+        """
         return self._core.position()
 
 
 class Entities(_Client[Calls]):
-    """As `chatroom.Entities`."""
+    """The asyncio version of `chatroom.Entities`."""
 
     def __init__(self, servers: Servers, *, timeout: float = 30.0, tls: Tls | None = None) -> None:
         super().__init__(Calls(Link(addresses(servers), tls, SERVICE, follows_leader=False)), timeout)
@@ -311,7 +314,7 @@ class Entities(_Client[Calls]):
         caller: str | None = None,
         traceparent: str | None = None,
     ) -> AsyncRef[T]:
-        """Returns an entity whose methods call its handlers: `await client.get(Account, "ann").deposit(5)`."""
+        """Returns a proxy whose methods call an entity's handlers: `await client.get(Account, "ann").deposit(5)`."""
         options = Options(idempotency_key, caller, traceparent)
         return AsyncRef(entity, key, functools.partial(self._request, Requester.call, options=options))
 
@@ -344,7 +347,7 @@ class Entities(_Client[Calls]):
         caller: str | None = None,
         traceparent: str | None = None,
     ) -> AsyncStarter[T]:
-        """As `get`, but a method returns an `AsyncStarted` as soon as its call is durable."""
+        """Like `get`, but each method returns an `AsyncStarted` as soon as its call is durable."""
 
         async def submit(invocation: Invocation) -> AsyncStarted[Any]:
             options = Options(idempotency_key, caller, traceparent).with_key()

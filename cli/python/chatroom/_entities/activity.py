@@ -1,4 +1,4 @@
-"""Tells a blocked thread from one that computes, or that waits for a processor or the interpreter lock."""
+"""Distinguishes a blocked thread from one that is computing, or waiting for a CPU or the GIL."""
 
 from __future__ import annotations
 

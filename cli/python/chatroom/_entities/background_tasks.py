@@ -1,4 +1,4 @@
-"""Background tasks: outside work that runs beside the entity that has started it."""
+"""Background tasks: external work that runs concurrently with the entity that started it."""
 
 from __future__ import annotations
 
@@ -52,24 +52,27 @@ def task(
     validate: Literal["always", "input"] = "always",
     in_clear: Sequence[str] = (),
 ) -> Any:
-    """Lets handlers start a function with `Context.start`. Its first parameter is a `Task`.
+    """Declares a background task, which handlers start with `Context.start`. Its first parameter is a `Task`.
 
-    An attempt fails if it raises, or after `timeout` seconds. The pause before the next one doubles from `backoff`.
-    `Refused` ends the task at once, and an attempt that raises `Retry` does not count. At most `concurrency`
-    attempts of this function run at a time, on all servers together.
+    An attempt fails if it raises an exception or runs for `timeout` seconds. The retry delay starts at `backoff` and
+    doubles each time. Raising `Refused` ends the task immediately, while raising `Retry` does not use up an attempt. At
+    most `concurrency` attempts of this function run concurrently across all servers.
 
-    Further tasks wait in a queue. One that pauses between attempts does not count, and then goes to the back.
-    Arguments and results have the types of a handler's. A result that is too large or of the wrong type ends the
-    task with `failed`. `validate` and `in_clear` are as for `entity`, and apply to the arguments and the result.
+    Additional tasks wait in a queue. A task that is waiting to retry does not count towards that limit, and rejoins the
+    queue at the back. Arguments and results support the same types as in a handler. A result that is too large or of
+    the wrong type ends the task with `failed`. `validate` and `in_clear` work as for `entity`, and apply to the
+    arguments and the result.
 
-    Define the function in a module that the application imports when it starts. Workers serve no others, so a
-    `Harness` refuses one that was defined or first imported while a handler ran.
+    Define the function in a module that the application imports at startup. Workers serve only those tasks, so a
+    `Harness` rejects a task that was defined or first imported while a handler was running.
 
-    **Deploys.** Tasks are known by the name of their function. Like a send, a task waits if the code lacks its
-    function or can't read its arguments, so keep both until none is pending. A deploy gives its options to pending
-    tasks too, and to those that you redrive. An attempt that runs keeps its `timeout`, and goes on under a lower
-    `concurrency`; a pause that has begun keeps its length; and a task that has already used up the new `attempts`
-    gets a last one. While hosts run different code, the options of either may apply.
+    **Deploys.** Tasks are identified by function name. Like a send, a task waits if the deployed code lacks the
+    function or can't decode the arguments, so keep the function and its parameters until no task is pending.
+
+    Newly deployed options also apply to pending tasks, and to tasks that you redrive. However, a running attempt keeps
+    its `timeout`, and continues even if `concurrency` is lowered. A retry delay that has already started keeps its
+    length. A task that has already used up the new `attempts` gets one final attempt. While hosts run different
+    versions of the code, either version's options may apply.
     """
 
     def define(function: F) -> F:
@@ -207,7 +210,7 @@ class Cancellation:
 
 
 class Task:
-    """An attempt of a task, as its function sees it."""
+    """The current attempt of a task, which is passed to the task's function."""
 
     __slots__ = ("_cancellation", "_has_ended", "_host", "_lock", "_task", "attempt", "caller", "id", "key")
 
@@ -227,16 +230,16 @@ class Task:
 
     @property
     def cancelled(self) -> bool:
-        """Whether this attempt must stop. A `def` should look often; an `async def` also gets `CancelledError`.
+        """Whether this attempt must stop. A `def` should check often; an `async def` also gets `CancelledError`.
 
-        It must stop once it is cancelled or has timed out. A thread that an `async def` has started, as with
-        `asyncio.to_thread`, goes on after the cancellation unless it looks at `task.cancelled` too. So does a
-        subprocess, even beside the next attempt, unless a `finally` kills it.
+        An attempt must stop once it is cancelled or has timed out. If an `async def` starts a thread, for example with
+        `asyncio.to_thread`, the thread keeps running unless it checks `task.cancelled` too. A subprocess also keeps
+        running, even during the next attempt, unless a `finally` block kills it.
         """
         return self._cancellation.is_set()
 
     def emit(self, event: object) -> None:
-        """Appends an event to the stream of the task's entity now, however the attempt ends. Any thread may call it.
+        """Immediately appends an event to the owning entity's stream, however the attempt ends. Thread-safe.
 
         Raises `asyncio.CancelledError` once the attempt is cancelled.
         """

@@ -1,8 +1,8 @@
-"""Runs the calls of a task in a row, each as if those before it had committed.
+"""Runs a batch of calls in sequence, each as if the earlier calls had committed.
 
-Each call is an ordinary run with a task of its own. Only its host differs: that adds the changes of the earlier
-calls to what the server answers to a `read`. Where that would be costly or wrong, the read fails. The call then
-answers `again`, which ends the batch before it, and the server hands it out once the others have committed.
+Each call is an ordinary run with its own task, but with a host that overlays the earlier calls' changes on the server's
+response to a `read`. Where that would be expensive or incorrect, the read fails and the call answers `again`. The batch
+then ends before that call, and the server dispatches it again once the earlier calls have committed.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 """How the calls of several threads or tasks share a connection, and take effect once despite retries.
 
-There is no background thread. The oldest call has the turn, and sends and receives for all of them.
+There is no background thread. The oldest call does the I/O for all calls, which is called having the turn.
 
-The client leaves a server that can't serve a request, and returns to its first server when that is healthy.
-Neither interrupts a request: the connection that it leaves *drains*, and is closed after its last reply.
+The client switches away from a server that can't serve a request, and switches back to its first server once that
+server is healthy. Switching never interrupts a request: the old connection drains, and closes after its last reply.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""The stand-ins for `time` and `datetime`, through which code reads a simulated clock and sleeps in it.
+"""Replacements for `time` and `datetime` that read and sleep on a simulated clock.
 
-`chatroom test` and `Harness` each bring a clock of their own, and decide for how long the stand-ins are in place.
+`chatroom test` and `Harness` each supply their own clock, and decide how long the replacements stay installed.
 """
 
 from __future__ import annotations

@@ -36,10 +36,11 @@ LATER = _Later()
 
 
 class Context:
-    """A handler's call. The effects of its methods commit with the new state, or not at all if the handler raises.
+    """The context of a handler's call. Effects commit with the new state, or are discarded if the handler raises.
 
-    Once the handler has ended, they raise `RuntimeError`, which is logged. A later change to the state or to a
-    map's value is lost, and is logged once no thread or asyncio task holds `self`. Both mistakes fail a test.
+    After the handler has finished, these methods raise `RuntimeError`, which is logged. Any change to the state or to a
+    map's value after that point is lost, and is logged once no thread or asyncio task holds `self`. Both mistakes fail
+    a test.
 
     Each duration is a number of seconds or a `timedelta`, of at most 100 years.
     """
@@ -93,7 +94,7 @@ class Context:
 
     @property
     def date(self) -> datetime:
-        """The date in UTC at which this run began or, for `at` and `every`, at which its timer was due."""
+        """The UTC date and time at which this run began or, for `at` and `every`, at which the timer was due."""
         return wire.load_date(self._date)
 
     def send(
@@ -109,15 +110,17 @@ class Context:
     ) -> Sender[E]:
         """Calls an entity exactly once, after this handler and `delay`: `ctx.send(Account, "ann").deposit(5)`.
 
-        `then` is a callback of this entity. It gets one `Result`, and `context` as further arguments. That has the
-        code `timeout` if there is no other within `timeout`, or `cancelled` after a `cancel` of the send's `name`.
+        `then` is a callback on this entity. It receives one `Result`, plus `context` as additional arguments. The
+        result's code is `timeout` if no result arrives within `timeout`, or `cancelled` if you pass the send's `name`
+        to `cancel`.
 
-        The timeout counts from when the call leaves, and a later result is dropped. Neither a timeout nor `cancel`
-        takes the call out of the receiver's mailbox. Without a callback, an error becomes a dead letter.
+        The timeout starts when the call is sent, and a late result is dropped. Neither a timeout nor `cancel` removes
+        the call from the receiver's mailbox. Without a callback, an error becomes a dead letter.
 
-        A type that is given by name takes keyword arguments and plain JSON data, which are checked if this worker
-        serves the type. Types are known by name, so if the worker serves another class of that name, that one gets
-        the call, with a warning. `chatroom test` refuses this if both have fields and none in common.
+        If you pass the type's name instead of its class, use keyword arguments and plain JSON data. The arguments are
+        checked if this worker serves the type. Types are identified by name, so if the worker serves a different class
+        with the same name, that class gets the call, with a warning. `chatroom test` rejects this if both classes have
+        fields but share none.
         """
         callback = self._callback(then, context)
         if timeout is not None and then is None:
@@ -161,7 +164,7 @@ class Context:
     ) -> Callable[P, str]:
         """Starts a task after this handler and `delay`, and returns its id: `ctx.start(charge)(customer, 5)`.
 
-        `name`, `then` and `context` are as for `send`. The callback comes once no attempt runs any more.
+        `name`, `then` and `context` work as for `send`. The callback runs only after all attempts have stopped.
 
         Without a callback, a task that ends in an error becomes a dead letter of this entity, unless it was
         cancelled.
@@ -209,26 +212,26 @@ class Context:
     def after(self, seconds: float | timedelta, name: str | None = None) -> Sender[Any]:
         """Sets a durable timer that calls a handler of this entity: `ctx.after(60).expire()`.
 
-        A timer with a `name` replaces an earlier one of that name, and can be cancelled. Timers that a
-        call sets with the same delay fire in the order in which it set them.
+        A timer with a `name` replaces an earlier one of that name, and can be cancelled. If one call sets several
+        timers with the same delay, they fire in the order they were set.
         """
         delay = str(wire.milliseconds(seconds, "ctx.after"))
         return self._timer("ctx.after", lambda call: protocol.Timer(self._name(name), delay, *call))
 
     def at(self, date: datetime, name: str | None = None) -> Sender[Any]:
-        """Sets a timer for a date with a time zone: `ctx.at(deadline).expire()`. One for a past date fires at once."""
+        """Sets a timer for a timezone-aware date: `ctx.at(deadline).expire()`. A past date fires immediately."""
         due = str(wire.dump_date(date, "ctx.at"))
         return self._timer("ctx.at", lambda call: protocol.At(self._name(name), due, *call))
 
     def every(self, rule: str | float | timedelta, zone: str = "UTC", name: str | None = None) -> Sender[Any]:
-        """Calls a handler at each date of a cron expression, or at an interval: `ctx.every("0 9 * * *").report()`.
+        """Calls a handler on a cron schedule or at a fixed interval: `ctx.every("0 9 * * *").report()`.
 
-        Setting the same schedule again changes nothing. A schedule without a `name` has its handler's for `cancel`
-        and for timers, but not for sends and tasks. So a different one for that handler replaces it. To have
-        several, name them; a call that sets two without names fails.
+        Setting the same schedule again has no effect. A schedule without a `name` is named after its handler, so a
+        different schedule for that handler replaces it. This implicit name applies to `cancel` and to timers, but not
+        to sends and tasks. To give a handler several schedules, name them; a call that sets two unnamed ones fails.
 
-        An interval is at least a second. A cron expression has the fields minute, hour, day of the month, month and
-        day of the week, and may have the second before them.
+        An interval must be at least one second. A cron expression has the fields minute, hour, day of the month, month
+        and day of the week, optionally preceded by a seconds field.
 
         | example | due |
         | --- | --- |
@@ -238,10 +241,11 @@ class Context:
         | `*/10 * * * * *` | every ten seconds |
         | `@hourly`, `@daily`, `@weekly`, `@monthly`, `@yearly` | at the beginning of each, with weeks from Sunday |
 
-        `zone` is an IANA name. If a rule has no `*` or `/` in its time of day, a time that summer time skips is due
-        right after the gap, and one that it repeats is due once. Any other rule is due whenever the clock shows a
-        matching time. A day that a month lacks is skipped, so for the last day of each month use `ctx.at` with a
-        computed date. A wrong rule or zone fails the call that sets it.
+        `zone` is an IANA time zone name. Daylight saving time is handled as follows. If the expression has no `*` or
+        `/` in its time of day, a skipped time fires right after the gap, and a repeated time fires once. Any other
+        expression fires whenever the clock shows a matching time. A day that does not exist in a month is skipped, so
+        for the last day of each month, use `ctx.at` with a computed date. An invalid expression or zone fails the call
+        that sets it.
         """
         wire.name(zone, "ctx.every: zone")
         try:
@@ -271,10 +275,10 @@ class Context:
     def cancel(self, name: str) -> None:
         """Cancels a timer, even one that is already due, or a send or task, whose callback then gets `cancelled`.
 
-        Does nothing if there is none of that name. The callback gets `cancelled` even if the true result already
-        waits in the mailbox, and `result.error` says whether the work had begun. The callback of a task comes only
-        when no attempt runs any more. The next send or task of its name begins at once, but its result waits for
-        that callback.
+        Does nothing if the name is not in use. The callback gets `cancelled` even if the real result is already in the
+        mailbox, and `result.error` says whether the work had started. A task's callback runs only after all attempts
+        have stopped. A new send or task with the same name starts immediately, but its result is delivered after that
+        callback.
         """
         self._add(protocol.Cancel(wire.name(name, "timer")))
         self._schedules.pop(name, None)
@@ -282,7 +286,7 @@ class Context:
     def events(self, after: int = 0, limit: int | None = None, *, last: int | None = None) -> list[EntityEvent]:
         """Returns this entity's retained events above the number `after`: at most `limit`, or the `last` few.
 
-        The events of this call are not among them, since they have yet to commit. Nor are any before a `delete`.
+        This excludes the current call's events, which have not committed yet, and any events from before a `delete`.
         """
         wire.count(after, "ctx.events: after", 0)
         if last is not None:
@@ -307,8 +311,9 @@ class Context:
     def delete(self) -> None:
         """Removes the state, maps and timers when the handler ends, and fails the calls that still await a reply.
 
-        Changing the state or a map, or setting a timer, afterwards fails the call. Sends and tasks go on, and their
-        callbacks find the entity at its defaults. Only subscribers can still read its events, for another hour.
+        After this, changing the state or a map, or setting a timer, fails the call. Sends and tasks continue, and their
+        callbacks see the entity's default state. The entity's events stay readable for another hour, but only by
+        subscribers.
         """
         with self._scope.lock:
             self._check_allowed(protocol.Delete)
@@ -323,7 +328,7 @@ class Context:
         return self.id
 
     def reply(self, token: str, value: object = None) -> None:
-        """Replies to a deferred call. Does nothing if that call has its reply.
+        """Replies to a deferred call. Does nothing if that call has already been answered.
 
         The value is not checked against the deferring handler's annotation here. The client or callback checks its
         type when it arrives.

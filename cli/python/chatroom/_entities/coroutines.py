@@ -1,4 +1,4 @@
-"""Runs a worker's `async def` handlers on one event loop, which gets its thread with the first of them."""
+"""Runs a worker's `async def` handlers on one event loop, whose thread starts on first use."""
 
 from __future__ import annotations
 

@@ -64,50 +64,51 @@ def entity(
     is a handler, and takes a `Context` after `self`. docs/entities/types.md lists the types that they may use.
 
     - `version`: code with a lower version never runs on a state that this code has stored.
-    - `upgrade(state, version)` gets the JSON object and the version of an older state, and returns the object for
+    - `upgrade(state, version)` receives an older state's JSON object and version number, and returns the object for
       this version.
     - `index` names the fields by which clients can `find` keys.
     - `io=False` declares that the handlers and `upgrade` do no I/O. Servers then run a key's calls in batches and
-      ahead of the log, and may discard any run.
+      speculatively, ahead of the log, and may discard any run.
     - `validate="input"` runs validators and `__post_init__` only on input, so stored values come back exactly as
       they were. It is recommended wherever a class has a validator. By default, validators also run at each read.
-    - `in_clear` names the fields, such as `"Entry.at"`, that `validate="input"` may store without their serializers
-      although they have a validator too. Such a pair may be meant to encrypt the field, and is refused otherwise.
+    - `in_clear` lists fields, such as `"Entry.at"`, that have both a serializer and a validator, and that
+      `validate="input"` may store without running the serializer. Such a field is rejected unless it is listed, because
+      the serializer and validator may be meant to encrypt it.
 
     **Fields.** A handler gets exactly the annotated type, so in a `dict` field a `defaultdict` or `Counter` becomes
     a plain `dict`, even as a default. Assigning to an undeclared attribute of the entity, or of a dataclass in it,
     fails the call.
 
-    **Defaults.** A call that leaves a new entity at its defaults stores no state, unless a default may be
-    generated, as by `field(default_factory=secrets.token_hex)`, even in a nested dataclass. Then the first
-    successful call that is no query stores it. Use a factory for such values: Python evaluates
-    `= secrets.token_hex()` once in each worker, for all keys.
+    **Defaults.** If a call leaves a new entity at its defaults, no state is stored. The exception is a default that may
+    be generated, such as `field(default_factory=secrets.token_hex)`, even in a nested dataclass. In that case, the
+    first successful call other than a query stores the state. Use a factory for such values, because Python evaluates
+    `= secrets.token_hex()` once per worker, and all keys would share the result.
 
-    **Other class attributes**, also those of a dataclass in the state or a map, are shared by all keys, and are not
-    stored. That suits a client object or a cache, but no state. An unannotated `list`, `dict` or `set` is refused
-    when an entity class is defined, and `chatroom test` refuses a collection that keeps a call's argument. Other
-    changes of data in a class, such as `Wallet.count += 1`, get a warning if they are noticed. To share something
+    **Other class attributes**, including those of a dataclass in the state or a map, are shared by all keys, and are
+    not stored. That suits a client object or a cache, but not state. An unannotated `list`, `dict` or `set` is rejected
+    when an entity class is defined, and `chatroom test` rejects a collection that retains a call's argument. Other
+    changes to class-level data, such as `Wallet.count += 1`, cause a warning if they are detected. To share something
     on purpose, annotate it as a `ClassVar` or give it an upper-case name.
 
-    **Arguments.** A call with an unknown argument is invalid, unless the handler has `**rest`, as one for a webhook
-    should: `def notify(self, ctx, id: str, data: Charge, **rest)`. It gets the further arguments there, checked
-    against the annotation of `rest` if there is one, and unknown fields within `data` are ignored. Arguments called
-    `self` or `ctx` are left out, unless a `/` follows those two parameters.
+    **Arguments.** A call with an unknown argument is invalid, unless the handler has `**rest`, as a webhook handler
+    should: `def notify(self, ctx, id: str, data: Charge, **rest)`. Extra arguments are then collected in `rest`, and
+    checked against its annotation if it has one. Unknown fields within `data` are ignored. Arguments called `self` or
+    `ctx` are dropped, unless a `/` follows those two parameters.
 
-    **Threads.** Each call starts with empty context variables and the default `decimal` context, whatever an
-    import, a test or another call has set. Threads serve many keys, so a `threading.local` suits a connection, but
-    no data of a call. Handlers that compute share Python's interpreter lock, so they run a few at a time, and other
-    calls queue behind them. One that keeps computing holds up that queue for 20 ms, or for up to 0.5 s if many do.
+    **Threads.** Each call starts with empty context variables and the default `decimal` context, regardless of what an
+    import, a test or another call has set. Threads serve many keys, so a `threading.local` suits a connection, but not
+    per-call data. CPU-bound handlers share the GIL, so they run a few at a time, and other calls queue behind them. A
+    long computation delays that queue for 20 ms, or for up to 0.5 s if there are many of them.
 
-    **I/O.** With `io=False`, I/O violates `no-io` under `chatroom test`, and raises `RuntimeError` in a `Harness`,
-    even if the handler catches exceptions.
+    **I/O.** With `io=False`, any I/O is a `no-io` violation under `chatroom test`, and raises `RuntimeError` in a
+    `Harness`, even if the handler catches exceptions.
 
-    - It is I/O to use a file, socket or database, even one that is already open; to start a program; to sleep; to
-      hand work to another thread or wait for one; and to call a `chatroom.testing.mock`.
+    - I/O means using a file, socket or database, even one that is already open; starting a program; sleeping; handing
+      work to another thread or waiting for one; and calling a `chatroom.testing.mock`.
     - A handler may log, trace and print; use clocks and randomness; import a module; read time zones or the files
       of an installed library; and use `ctx` and maps.
-    - The check misses what native code does by itself, as when `csv.writer` or `print` is given an open file. Under
-      a profiler, it also misses threads, and any use of what is already open.
+    - The check can't detect I/O done directly by native code, as when `csv.writer` or `print` is given an open file.
+      Under a profiler, it also misses threads, and any use of resources that are already open.
     """
 
     def define(cls: type[E]) -> type[E]:
@@ -128,12 +129,12 @@ def internal(handler: F) -> F:
 
 
 def query(handler: F) -> F:
-    """Declares that a handler only reads. A client's call then writes no log, and does not wait in the mailbox.
+    """Declares a handler read-only. A client's call to it then bypasses both the replicated log and the mailbox.
 
-    It may read the state, maps and events, and any effect or change fails it. It sees every call that had its
-    result before the query began, and works in a shard that is full. After `Retry` it is repeated with the pauses
-    of a call, for as long as its client waits. A query that an entity sends is an ordinary call, and so is one that
-    the servers can't serve directly.
+    A query may read the state, maps and events, but fails if it changes anything or requests an effect. It observes
+    every call that completed before the query began, and works even if the shard is full. After `Retry`, it is retried
+    with the same backoff as a call, for as long as the client waits. A query runs as an ordinary call if an entity
+    sends it, or if the servers can't serve it directly.
     """
     setattr(handler, _QUERY, True)
     return handler

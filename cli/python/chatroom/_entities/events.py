@@ -23,7 +23,7 @@ _POSITION = re.compile(r"([0-9]{1,20})@([!-~]*)")
 
 @dataclass(frozen=True)
 class EntityEvent:
-    """What a handler has published, as parsed JSON. The events of one entity have consecutive numbers."""
+    """An event that a handler published, as parsed JSON. The events of one entity have consecutive numbers."""
 
     number: int
     value: Any

@@ -1,4 +1,4 @@
-"""Tagged requests on one connection, with pings that tell a slow call from a server that hangs."""
+"""Tagged requests on one connection, with pings that distinguish a slow call from a hung server."""
 
 from __future__ import annotations
 

@@ -22,7 +22,7 @@ _COMPARISONS = {"in": EQUAL, "lt": "lt", "lte": "le", "gt": "gt", "gte": "ge"}
 
 @dataclass(frozen=True)
 class Page:
-    """Some of the keys that `find` has found."""
+    """One page of the keys returned by `find`."""
 
     keys: list[str]
     next: str | None
@@ -128,17 +128,17 @@ def _check_page(limit: int, after: str | None) -> None:
 
 
 class Found:
-    """The keys that meet some conditions. Each iteration reads them anew, in pages, so it sees no single instant."""
+    """The keys that match a search. Each iteration fetches them again, page by page, so it is not a snapshot."""
 
     def __init__(self, query: Query, fetch: Callable[[Query, int, str], Page]) -> None:
         self._query, self._fetch = query, fetch
 
     def order_by(self, field: str) -> Found:
-        """Returns the keys in the order of an indexed field, or in the reverse order for `"-field"`."""
+        """Returns the keys sorted by an indexed field. Use `"-field"` for descending order."""
         return Found(self._query.ordered(field), self._fetch)
 
     def page(self, limit: int = 50, after: str | None = None) -> Page:
-        """Returns the first `limit` keys, or those after the `next` of a page. Only the last page has fewer."""
+        """Returns `limit` keys, from the start or after an earlier page's `next`. Only the last page has fewer."""
         _check_page(limit, after)
         keys: list[str] = []
         if self._query.is_impossible:
@@ -159,17 +159,17 @@ class Found:
 
 
 class AsyncFound:
-    """As `chatroom.Found`, for `async for`."""
+    """Like `chatroom.Found`, for `async for`."""
 
     def __init__(self, query: Query, fetch: Callable[[Query, int, str], Awaitable[Page]]) -> None:
         self._query, self._fetch = query, fetch
 
     def order_by(self, field: str) -> AsyncFound:
-        """Returns the keys in the order of an indexed field, or in the reverse order for `"-field"`."""
+        """Returns the keys sorted by an indexed field. Use `"-field"` for descending order."""
         return AsyncFound(self._query.ordered(field), self._fetch)
 
     async def page(self, limit: int = 50, after: str | None = None) -> Page:
-        """Returns the first `limit` keys, or those after the `next` of a page. Only the last page has fewer."""
+        """Returns `limit` keys, from the start or after an earlier page's `next`. Only the last page has fewer."""
         _check_page(limit, after)
         keys: list[str] = []
         if self._query.is_impossible:

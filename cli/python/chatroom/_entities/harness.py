@@ -114,48 +114,52 @@ class Attempt:
 
 
 class Harness:
-    """Runs these entity types and their tasks without a server, on a clock that only `advance` moves.
+    """Runs the given entity types and their tasks without a server, on a clock that only `advance` moves.
 
-    A call returns once everything that it has set off has run. Values pass through JSON as in
-    production, internal handlers can be called, and a handler's exception reaches the test.
-    The clock begins at `date`, or else now, and handlers and tasks also read it through `time` and `datetime`.
-    `authorize` is the hook that the method of that name asks. `call_timeout` and `retention` are those of the servers.
+    A call returns once all the work that it triggered has run. Values pass through JSON as in production, internal
+    handlers can be called, and a handler's exception propagates to the test. The clock starts at `date`, which defaults
+    to now. Handlers and tasks also read it through `time` and `datetime`. `authorize` is the hook that the `authorize`
+    method calls. `call_timeout` and `retention` correspond to the server options.
 
-    Threads may share it. It takes the calls of `Entities`; `client` and `aio` also answer them exactly as servers do.
+    Threads may share a harness. It accepts the same calls as `Entities`. Its `client` and `aio` attributes also respond
+    exactly as servers do.
 
-    It enforces the limits of one entity and one call, but no quota. Handlers and subscribers get only the events
+    The harness enforces the per-entity and per-call limits, but no quota. Handlers and subscribers get only the events
     that servers would retain by default.
 
-    **Tasks** run as soon as they may, and `advance` passes the pauses between attempts. Outside services may fail,
-    so a task's exception only ends its attempt. But one that points to a bug reaches the test: an `AssertionError`,
-    `AttributeError`, `ImportError`, `NameError` or `TypeError`, or a wrong result or event.
+    **Tasks** run as soon as possible, and `advance` moves past their retry delays. External services may fail, so a
+    task's exception only ends its attempt. However, an error that indicates a bug propagates to the test: an
+    `AssertionError`, `AttributeError`, `ImportError`, `NameError` or `TypeError`, or an invalid result or event.
 
-    **Clients.** Give `client` or `aio` to code that takes an `Entities`, as with FastAPI's
-    `app.dependency_overrides[get_entities] = lambda: harness.aio`. Through them, internal handlers are not found,
-    and a handler's exception is the cause of a `FailedError`; that of a send or timer still reaches the test. A
-    call without a reply waits for up to the client's `timeout`, so that another thread or task can bring the reply
-    about. While a client waits for a reply or an event, the harness's clock keeps pace with real time, and timers
-    fire.
+    **Clients.** Pass `client` or `aio` to code that takes an `Entities`, as with FastAPI's
+    `app.dependency_overrides[get_entities] = lambda: harness.aio`. These clients can't see internal handlers, and raise
+    a `FailedError` with the handler's exception as its cause. An exception in a send or timer still propagates to the
+    test. A call without a reply waits for up to the client's `timeout`, so that another thread or task can trigger the
+    reply. While a client waits for a reply or an event, the harness's clock keeps pace with real time, and timers fire.
 
-    **Threads.** A `def` runs on the test's own thread, so that it can use the test's fixtures. What works only on
-    the importing thread, such as a global `sqlite3` connection, therefore passes here, and fails on servers and in
+    **Threads.** A `def` runs on the test's own thread, so that it can use the test's fixtures. Code that works only on
+    the importing thread, such as a global `sqlite3` connection, therefore passes here, but fails on servers and in
     `chatroom test`.
 
     **Clocks.** In handlers and tasks, the modules `time` and `datetime` show the harness's date, which moves with
-    `advance`. Without the argument `date`, real time passes for them as well. The test itself and other threads
-    keep the real clock, except for those of `asyncio.to_thread`. This covers `from time import time`, and a
-    `default_factory` of an entity or a dataclass. It misses a function that was stored elsewhere, as in a default
-    argument or a pydantic field (write `default_factory=lambda: datetime.now()`), and yields to your own mock of
-    the clock. `time.monotonic` moves with sleeps, but not with `advance`, since global objects would carry its
-    readings into the next test.
+    `advance`. Without the argument `date`, real time passes for them as well. The test itself and other threads keep
+    the real clock, except for threads used by `asyncio.to_thread`.
 
-    **Sleeps.** A `time.sleep` or `asyncio.sleep` fires no entity's timer. In a handler it takes real time, since it
-    may be waiting for something real; only one of 30 s or more is skipped, and beside another asyncio task only
-    after a wait of 30 s. A task skips each sleep of a second or more. Its shorter ones, and those beside an open
-    socket or a busy thread of the event loop, are skipped only once it has waited for 10 s. A handler that sleeps
-    or awaits until `call_timeout`, or an `async def` that calls `time.sleep` for over 3 s, is given up as on
-    servers: the test gets a `TimeoutError`, and the call stays in its mailbox. An attempt of a task times out at
-    its own `timeout`.
+    The patching covers `from time import time`, and a `default_factory` of an entity or a dataclass. It misses a clock
+    function that was stored elsewhere, such as in a default argument or a pydantic field (write
+    `default_factory=lambda: datetime.now()`). If you mock the clock yourself, your mock takes precedence.
+    `time.monotonic` moves with sleeps, but not with `advance`, since global objects would carry its readings into the
+    next test.
+
+    **Sleeps.** `time.sleep` and `asyncio.sleep` never fire an entity's timers. In a handler, a sleep takes real time,
+    since the handler may be waiting for something real. Only sleeps of 30 s or more are skipped, and if another asyncio
+    task is running, only after a real wait of 30 s. In a background task, sleeps of a second or more are skipped.
+    Shorter sleeps, and sleeps while the event loop has an open socket or a busy thread, are skipped only once the task
+    has waited for 10 s.
+
+    As on servers, a handler is abandoned if it sleeps or awaits until `call_timeout`, or if it is an `async def` that
+    calls `time.sleep` for over 3 s. The test then gets a `TimeoutError`, and the call stays in the mailbox. A task's
+    attempt is limited by the task's own `timeout`.
     """
 
     def __init__(
@@ -209,7 +213,7 @@ class Harness:
 
     @property
     def date(self) -> datetime:
-        """The date on its clock, in UTC."""
+        """The current date and time on the harness's clock, in UTC."""
         return wire.load_date(self._agenda.date)
 
     @overload
@@ -241,7 +245,7 @@ class Harness:
         caller: str | None = None,
         traceparent: str | None = None,
     ) -> Ref[E]:
-        """Returns an entity to call, as `Entities.get` does. A call that gets no reply raises `UncertainError`."""
+        """Returns a proxy for an entity, as `Entities.get` does. A call that gets no reply raises `UncertainError`."""
 
         def call(invocation: Invocation) -> Any:
             reply = self._admit(protocol.CALL, invocation, Options(idempotency_key, caller, traceparent))
@@ -264,7 +268,7 @@ class Harness:
         caller: str | None = None,
         traceparent: str | None = None,
     ) -> Ref[Any]:
-        """Returns an entity whose methods return a `concurrent.futures.Future`, which also has the call's `id`."""
+        """Returns a proxy whose methods return a `concurrent.futures.Future`, which also has the call's `id`."""
         from .memory.clients import Pending
 
         def submit(invocation: Invocation) -> Future[Any]:
@@ -302,10 +306,10 @@ class Harness:
         return instance
 
     def set_state(self, entity: type[Any], key: str, state: dict[str, Any], *, version: int | None = None) -> None:
-        """Stores the fields of a state unchecked, as code of the current or another `version` might have.
+        """Stores a state's fields without checking them, as if the current code or another `version` had done so.
 
-        The items of its maps have their current version, or the first one if `version` is given. Under
-        `validate="input"`, a state of plain JSON data stands for one that was stored before that option.
+        Map items are stored at their current version, or at the first version if `version` is given. Under
+        `validate="input"`, a state given as plain JSON data is treated as stored before that option was set.
         """
         try:
             data, is_exact = ANY.encode(state, None), False
@@ -329,7 +333,7 @@ class Harness:
     @overload
     def events(self, entity: type[Any] | str, key: str, after: int | str | None) -> Subscription: ...
     def events(self, entity: type[Any] | str, key: str, after: int | str | None = _ABSENT) -> list[Any] | Subscription:
-        """Returns all that an entity and its tasks have published, as parsed JSON; with `after`, a subscription."""
+        """Returns all events of an entity and its tasks as parsed JSON, or a subscription if `after` is given."""
         self._check_class(entity)
         if after is not _ABSENT:
             return self.client.events(entity, key, after)
@@ -387,9 +391,9 @@ class Harness:
         headers: Mapping[str, str] | None = None,
         body: bytes | None = None,
     ) -> str:
-        """Asks the hook about a request, and returns the caller. Raises `Refused`, or the hook's own exception.
+        """Runs the hook on a request, and returns the caller. Raises `Refused`, or the hook's own exception.
 
-        Of a call's `arguments` and its raw `body`, either follows from the other.
+        For a call, pass either `arguments` or the raw `body`, and the other is derived from it.
         """
         if self._servers.code.hook is None:
             raise TypeError("Harness.authorize without a hook: expected Harness(..., authorize=FUNCTION)")

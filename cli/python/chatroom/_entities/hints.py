@@ -1,7 +1,7 @@
 """Evaluates annotations, with the same outcome from Python 3.9 to 3.14.
 
-Postponed annotations are evaluated once their class is complete. Then a handler `set`, or the default of a field
-`date`, would hide the type of that name. Here only those members of a class are visible that are types themselves.
+Postponed annotations are evaluated once their class is complete. By then, a handler named `set` or the default of a
+field named `date` would shadow the type of that name. This module therefore exposes only class members that are types.
 """
 
 from __future__ import annotations

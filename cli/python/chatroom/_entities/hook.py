@@ -20,14 +20,14 @@ _DEFINED: list[Hook] = []
 
 
 def authorize(function: F) -> F:
-    """Makes a function decide on each request to the gateway. An application has at most one.
+    """Registers the hook that authorizes each request to the HTTP gateway. An application has at most one.
 
-    It takes a `Request`, and returns the name that handlers get as `ctx.caller`. It may be an `async def`, and
+    The hook takes a `Request`, and returns the name that handlers get as `ctx.caller`. It may be an `async def`, and
     may call entities with a client.
 
-    `Retry` says that it can't decide now, and the request gets the status 503. So does a client's
-    `UnavailableError`, `UncertainError` or `FullError`. Any other exception or result refuses the request with 403.
-    Only the reason of `Refused` reaches the client.
+    If the hook can't decide right now, it raises `Retry`, and the request gets status 503. The same happens if a client
+    in the hook raises `UnavailableError`, `UncertainError` or `FullError`. Any other exception or result rejects the
+    request with 403. The HTTP client is told the reason only if the exception is `Refused`.
     """
     try:
         signature_of(function).bind(None)
@@ -63,18 +63,18 @@ class _Headers(Mapping[str, str]):
 
 @dataclass(frozen=True)
 class Request:
-    """What a client of the gateway asks for. A field that does not apply to its `action` is empty."""
+    """A request to the HTTP gateway. Fields that do not apply to its `action` are empty."""
 
     action: Literal["call", "result", "events", "find"]
     type: str
     key: str = ""
     handler: str = ""
     arguments: Mapping[str, Any] = field(default_factory=dict, repr=False)
-    """A call's JSON as the client has sent it. Nobody has checked it yet."""
+    """A call's JSON arguments as the client sent them, not yet validated."""
     where: Mapping[str, Any] = field(default_factory=dict)
-    """The value of each field that a `find` compares with exactly one."""
+    """For a `find`, the fields that must equal one specific value, each with that value."""
     headers: Mapping[str, str] = field(default_factory=dict, repr=False)
-    """The case of their names does not matter. Unlike arguments, headers are not stored."""
+    """The HTTP headers, with case-insensitive names. Unlike arguments, headers are not stored."""
     body: bytes = field(default=b"", repr=False, compare=False)
     """A call's body byte for byte, which is what a webhook's signature covers."""
 
@@ -83,7 +83,7 @@ class Request:
 
     @property
     def cookies(self) -> Mapping[str, str]:
-        """The cookies by name. Of several with one name it has the first, whose path is the most specific."""
+        """The cookies by name. If a name occurs twice, the first cookie wins, since its path is the most specific."""
         # `http.cookies` would drop all of them if another program on this host has set one that it dislikes.
         pairs = (cookie.partition("=") for cookie in reversed(self.headers.get("cookie", "").split(";")))
         return {name.strip(): value.strip().strip('"') for name, is_pair, value in pairs if is_pair}

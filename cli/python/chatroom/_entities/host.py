@@ -1,4 +1,4 @@
-"""What surrounds the application's code: a worker of `chatroom run`, one of `chatroom test`, or a `Harness`."""
+"""The environment that runs application code: a `chatroom run` worker, a `chatroom test` worker, or a `Harness`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Keeps a user's text in the log from passing for a record of its own, or from controlling a terminal."""
+"""Prevents user-supplied text in the log from forging a log record or controlling a terminal."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Lets the asyncio objects of an application's modules, such as a semaphore, work in all of its handlers."""
+"""Makes an application's module-level asyncio objects, such as semaphores, work in all of its handlers."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The JSON of the message `manifest`, in which a worker tells what its code declares."""
+"""Builds the JSON of the `manifest` message, in which a worker reports what its code declares."""
 
 from __future__ import annotations
 

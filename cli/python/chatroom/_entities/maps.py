@@ -1,4 +1,4 @@
-"""A field whose items are stored one by one, and which a call reads only as far as it needs."""
+"""A field whose items are stored individually and loaded on demand."""
 
 from __future__ import annotations
 
@@ -107,18 +107,18 @@ def _has_version(data: object) -> bool:
 class Map(MutableMapping[str, V]):
     """A field of an entity that may have millions of items: `notes: chatroom.Map[str] = chatroom.Map()`.
 
-    Its keys are strings, in ascending order. A call fetches only the items that it reads, and sees its own
-    changes. Those commit with the state, also those that it has made to a value in place.
+    Its keys are strings, in ascending order. A call fetches only the items that it reads, and sees its own changes.
+    Changes commit with the state, including in-place changes to a value.
 
-    Code with a lower `version` never reads an item that this code has stored. `upgrade(item, version)` gets the JSON
-    data and the version of an older item whenever a call reads one, and returns the data for this version.
+    Code with a lower `version` never reads an item that this code has stored. Whenever a call reads an older item,
+    `upgrade(item, version)` receives the item's JSON data and version, and returns the data for this version.
 
-    An item stays at its version until a call changes it. So keep `upgrade` for all earlier versions, and let its
-    result depend only on the item. Items that move in from a `dict` field have version 1. A call waits if it reads
-    an item of a higher version, or one whose `upgrade` raises.
+    An item stays at its version until a call changes it, so `upgrade` must keep handling all earlier versions, and its
+    result must depend only on the item. Items migrated from a `dict` field have version 1. A call waits if it reads an
+    item of a higher version, or one whose `upgrade` raises.
 
-    Keys are ordered by their UTF-8. A loop may change the map: it skips the keys that are removed or added
-    meanwhile.
+    Keys are ordered by their UTF-8 bytes. You may change the map while iterating over it: the loop skips keys that are
+    added or removed in the meantime.
 
     | operation | cost |
     | --- | --- |
@@ -127,9 +127,9 @@ class Map(MutableMapping[str, V]):
     | `len(map)` | one read, and one for each key that the call has assigned without reading it |
     | iterating, in either direction | one read for each page of 32 to 1,000 items, when the loop gets to it |
 
-    A read is a round trip to the handler's server. If it fails, or the code can't read an item, the call runs again
-    later, even if the handler catches the exception. An `async def` reads without `await`, and the event loop waits
-    meanwhile, so give a long scan to a `def` or to `asyncio.to_thread`.
+    A read is a round trip to the handler's server. If the read fails, or the code can't decode an item, the call is
+    retried later, even if the handler catches the exception. An `async def` reads without `await`, which blocks the
+    event loop, so run long scans in a `def` or with `asyncio.to_thread`.
     """
 
     _not_a_value = "chatroom.Map is stored item by item: expected it only as a field of an entity class, or a dict here"

@@ -1,7 +1,7 @@
-"""Notices the I/O of a type that is declared with `io=False`, under `chatroom test` and in a `Harness`.
+"""Detects I/O in a type that is declared with `io=False`, under `chatroom test` and in a `Harness`.
 
-An audit hook sees what is opened, connected or started, and a profile function sees the use of what was open
-before. The hosts add their sleeps and mocks. Nothing is prevented, so a handler has no exception to catch.
+An audit hook detects new files, connections and processes, and a profile function detects the use of those already
+open. Hosts report their own sleeps and mocks. The I/O is not blocked, so a handler has no exception to catch.
 """
 
 from __future__ import annotations

@@ -1,34 +1,34 @@
-"""Runs a worker's tasks so that fast handlers are cheap and blocked ones delay nobody.
+"""Runs a worker's tasks so that fast handlers are cheap and blocked handlers do not delay the others.
 
-Handing a task to another thread costs more than a trivial handler. So one thread, the *leader*, reads several
-tasks, runs them itself, and writes their answers together. The main thread is the *monitor*: while the leader is
-busy, it sends the finished answers every few milliseconds, and looks at what the leader does.
+Handing a task to another thread costs more than a trivial handler. So one thread, the *leader*, reads several tasks,
+runs them itself, and writes their answers together. The main thread is the *monitor*: while the leader is busy, it
+sends the finished answers every few milliseconds, and checks what the leader is doing.
 
 - If the leader is blocked in a handler, the monitor appoints a new one. The old one finishes its task, and then
   is an ordinary thread of the pool.
-- If the leader computes, it is replaced too, as it may never return. But more threads don't help: they compete
-  for the interpreter lock until none answers in time. So each former leader that still computes gives the
-  present one more time.
+- A CPU-bound leader is replaced too, as it may never return. But more threads don't help: they compete for the GIL
+  until none answers in time. The current leader therefore gets more time for each former leader that is still
+  computing.
 
 Two kinds of call do not hold up the leader at all. Background tasks, and the calls of a handler that often blocks, get
 a thread each, since waiting for the monitor would start only one in each tick. Coroutines go to the event loop.
 
-A round trip to the server costs far more than a switch of threads. So a leader whose handler reads only queues the
-`read`, passes the lead on if there is other work, and is *suspended* until it gets the lead back with its data. The
-reads of many calls then travel together, and still only one thread wants the interpreter lock.
+A round trip to the server costs far more than a thread switch. So when a handler reads, the leader just queues the
+`read`, hands over the lead if there is other work, and is *suspended* until it gets the lead back with its data. The
+reads of many calls are then batched, while only one thread needs the GIL.
 
 These invariants hold:
 
-- **There is one leader.** When a task ends or reads, its leader may be replaced at the same moment. Both threads
-  then try to claim the `_Run`, and only the winner leads on or appoints a leader.
-- **Only the leader receives**, or the monitor between its claim and the appointment. So that needs no lock. Data
-  overtakes the tasks that have been received.
+- **There is one leader.** When a task ends or reads, its leader may be replaced at the same moment. Both threads then
+  try to claim the `_Run`, and only the winner continues as leader or appoints one.
+- **Only the leader receives**, or the monitor between claiming a run and appointing a leader, so receiving needs no
+  lock. Responses to reads are handled ahead of tasks that were already received.
 - **A leader can always be replaced.** It begins a task only while there is a spare thread. Otherwise it declines
   the task, which then waits in the supervisor, where its deadline does not run.
 - **No answer waits for a handler.** Whoever queues an answer also sends it before running another handler, or
   else has woken the monitor.
-- **A pong says that the tasks ahead of its ping have begun**, so that the supervisor counts no backlog against
-  their deadlines. Only a worker that would otherwise be taken for hung lets a ping overtake.
+- **A pong means that the tasks ahead of its ping have begun**, so that the supervisor does not count queuing time
+  against their deadlines. A ping skips the queue only if the worker would otherwise be considered hung.
 
 The supervisor's window of tasks bounds all queues.
 """

@@ -1,4 +1,4 @@
-"""How a worker's process ends, and those that its handlers fork."""
+"""Handles the exit of a worker process, and of processes that its handlers fork."""
 
 from __future__ import annotations
 

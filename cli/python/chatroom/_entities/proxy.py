@@ -1,4 +1,4 @@
-"""Objects whose methods stand for the handlers of an entity.
+"""Proxies whose methods represent the handlers of an entity.
 
 The mypy plugin `chatroom.mypy` knows the subclasses by name, and gives each method the
 signature of its handler.
@@ -78,7 +78,7 @@ class _Proxy(Generic[E]):
 
 
 class Ref(_Proxy[E]):
-    """One entity. Each method calls the handler of that name, without `ctx`, and returns its result."""
+    """A proxy for one entity. Each method calls the handler of that name, without `ctx`, and returns its result."""
 
     if TYPE_CHECKING:
 
@@ -86,7 +86,7 @@ class Ref(_Proxy[E]):
 
 
 class AsyncRef(_Proxy[E]):
-    """One entity. Each method is a coroutine that calls the handler of that name, without `ctx`."""
+    """A proxy for one entity. Each method is a coroutine that calls the handler of that name, without `ctx`."""
 
     if TYPE_CHECKING:
 
@@ -94,7 +94,7 @@ class AsyncRef(_Proxy[E]):
 
 
 class Started(Generic[R_co]):
-    """A call that is in its mailbox, or has been."""
+    """A handle to a call that has reached its entity's mailbox, and may already have run."""
 
     def __init__(self, call_id: str, fetch: Callable[[float | None], R_co]) -> None:
         self.id = call_id
@@ -102,12 +102,12 @@ class Started(Generic[R_co]):
         self._fetch = fetch
 
     def result(self, timeout: float | None = None) -> R_co:
-        """Returns the result, or raises `UncertainError` if none comes within `timeout`, by default the client's."""
+        """Returns the result, or raises `UncertainError` after `timeout`, which defaults to the client's timeout."""
         return self._fetch(timeout)
 
 
 class AsyncStarted(Generic[R_co]):
-    """As `chatroom.Started`."""
+    """The asyncio version of `chatroom.Started`."""
 
     def __init__(self, call_id: str, fetch: Callable[[float | None], Coroutine[Any, Any, R_co]]) -> None:
         self.id = call_id
@@ -115,12 +115,12 @@ class AsyncStarted(Generic[R_co]):
         self._fetch = fetch
 
     async def result(self, timeout: float | None = None) -> R_co:
-        """Returns the result, or raises `UncertainError` if none comes within `timeout`, by default the client's."""
+        """Returns the result, or raises `UncertainError` after `timeout`, which defaults to the client's timeout."""
         return await self._fetch(timeout)
 
 
 class Starter(_Proxy[E]):
-    """One entity. Each method starts a call of the handler of that name, and returns once that is durable."""
+    """A proxy for one entity. Each method starts a call to that handler, and returns once the call is durable."""
 
     if TYPE_CHECKING:
 
@@ -128,7 +128,7 @@ class Starter(_Proxy[E]):
 
 
 class AsyncStarter(_Proxy[E]):
-    """One entity. Each method is a coroutine that starts a call of the handler of that name."""
+    """A proxy for one entity. Each method is a coroutine that starts a call to the handler of that name."""
 
     if TYPE_CHECKING:
 
@@ -136,7 +136,7 @@ class AsyncStarter(_Proxy[E]):
 
 
 class Sender(_Proxy[E]):
-    """One entity. Each method schedules a call of the handler of that name, and returns nothing."""
+    """A proxy for one entity. Each method schedules a call to the handler of that name, and returns nothing."""
 
     if TYPE_CHECKING:
 

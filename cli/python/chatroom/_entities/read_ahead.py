@@ -1,8 +1,9 @@
-"""Looks up a call's keys in one map, with few reads if they are neighbours.
+"""Prefetches map items, so that a call needs few reads to look up neighbouring keys.
 
-The first key is read alone, unless the handler's earlier calls went on to its neighbours. The second read brings a
-page that goes on in the same direction, and each page's hits decide the size of the next. Scattered keys have none, so
-they get another page only when their number has doubled. No item outlives the call, so none can be stale.
+The first key is read alone, unless earlier calls of the handler went on to read neighbouring keys. The second read
+fetches a page in the same direction, and the hits on each page determine the size of the next. Scattered keys produce
+no hits, so another page is fetched only when the number of keys has doubled. No item outlives the call, so none can be
+stale.
 """
 
 from __future__ import annotations

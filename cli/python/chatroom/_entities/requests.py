@@ -1,4 +1,4 @@
-"""What a client of entities asks of servers, as steps that both the blocking client and that for asyncio can run."""
+"""The entity client's requests, written as generators that both the blocking and the asyncio client can run."""
 
 from __future__ import annotations
 

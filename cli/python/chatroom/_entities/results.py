@@ -19,9 +19,10 @@ class Refused(_errors.Error):
 class FailedError(_errors.Error):
     """The handler raised an exception or exceeded a limit, or an operator skipped the call.
 
-    It has the exception's message, and the worker logs the type, key and traceback. `sys.exit()` is such an
-    exception too, also in an asyncio task that the handler awaits. An exception group, as from an
-    `asyncio.TaskGroup`, counts as the gravest exception in it: any other exception, then `Retry`, then `Refused`.
+    The error carries the exception's message, and the worker logs the type, key and traceback. `sys.exit()` counts as
+    an exception, even in an asyncio task that the handler awaits. An exception group, such as one from
+    `asyncio.TaskGroup`, counts as its most severe member: `Refused` is the least severe, then `Retry`, then any other
+    exception.
     """
 
     code = FAILED
@@ -34,9 +35,9 @@ class NotFoundError(_errors.Error):
 
 
 class Retry(Exception):
-    """A handler raises this to discard its effects and run again after a pause. Later calls of its key wait.
+    """A handler raises this to discard its effects and retry after a delay. Later calls to the same key wait.
 
-    The pause doubles from 100 ms to 10 s. That holds in a task too, whatever its `backoff` is.
+    The delay starts at 100 ms and doubles up to 10 s. This also applies in a task, regardless of its `backoff`.
     """
 
 

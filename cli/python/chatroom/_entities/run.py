@@ -1,4 +1,4 @@
-"""What the runs of handlers, background tasks and the hook share: how the end of a function becomes an answer."""
+"""Turns a function's outcome into an answer. Shared by handlers, background tasks and the hook."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The dates of a schedule, in milliseconds since 1970. cli/manifest/tests/schedules.txt binds it to Rust's."""
+"""The dates of a schedule, in Unix milliseconds. cli/manifest/tests/schedules.txt keeps them consistent with Rust's."""
 
 from __future__ import annotations
 

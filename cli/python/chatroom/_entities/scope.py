@@ -1,4 +1,4 @@
-"""What a running handler's `ctx` and maps share: whether they may have effects, and the way to stored data."""
+"""State shared by a running handler's `ctx` and maps: whether effects are allowed, and access to stored data."""
 
 from __future__ import annotations
 

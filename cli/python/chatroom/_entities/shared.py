@@ -1,7 +1,7 @@
-"""Notices a call that changes data in its class, or in the class of a dataclass in its state or its maps.
+"""Detects a call that changes class-level data of its entity, or of a dataclass in the entity's state or maps.
 
-All keys share that data, and no server stores it. That is a mistake if it was meant as state, and right for a cache,
-a counter or a client's token. Nothing tells them apart, so the call goes on and its host is warned.
+All keys share that data, and no server stores it. That is a mistake if it was meant as state, but fine for a cache, a
+counter or a client's token. The two cases can't be distinguished, so the call continues and its host is warned.
 """
 
 from __future__ import annotations

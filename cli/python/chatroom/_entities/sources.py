@@ -1,8 +1,8 @@
-"""Decides which text the application's modules are compiled from.
+"""Decides which source text the application's modules are compiled from.
 
-Never from cached bytecode: Python trusts a cache if the source has the same size and mtime, and reproducible archives
-give all files one mtime. And a worker tells its supervisor the sources that it has loaded, so that it can be replaced
-even if those on disk no longer start.
+Cached bytecode is never used, because Python trusts a cache if the source has the same size and mtime, and reproducible
+archives give all files the same mtime. A worker also sends its supervisor the sources that it has loaded, so that a
+replacement can start even if the files on disk are broken.
 """
 
 from __future__ import annotations

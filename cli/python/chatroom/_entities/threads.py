@@ -1,4 +1,4 @@
-"""A worker's threads, of which it starts no more than its memory and the system allow."""
+"""Starts a worker's threads, within the limits of its memory and of the system."""
 
 from __future__ import annotations
 

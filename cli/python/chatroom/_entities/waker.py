@@ -1,6 +1,6 @@
 """A blocking driver that other threads can wake while it waits for a socket.
 
-A call of an entity may wait for minutes. Meanwhile its thread must send the other threads' requests at once.
+A call to an entity may wait for minutes, and meanwhile its thread must send other threads' requests immediately.
 """
 
 from __future__ import annotations

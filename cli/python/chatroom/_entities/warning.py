@@ -1,4 +1,4 @@
-"""A warning with the name by which `chatroom test` lets a user accept it. See docs/reference/warnings.md."""
+"""A named warning, which users can accept by name in `chatroom test`. See docs/reference/warnings.md."""
 
 from __future__ import annotations
 

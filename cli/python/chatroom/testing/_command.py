@@ -1,4 +1,4 @@
-"""Runs `chatroom test` from a test of pytest or unittest."""
+"""Runs `chatroom test` from pytest or unittest."""
 
 from __future__ import annotations
 
@@ -45,20 +45,20 @@ def simulate(
     deny_warnings: bool = False,
     capture: bool = True,
 ) -> str:
-    """Runs `chatroom test` on an application's file, with a number or a range of `seeds`, or on the failure `replay`.
+    """Runs `chatroom test` on an application file, for a number or range of `seeds`, or to `replay` a failure.
 
     Returns the report if all runs pass, and turns its notes and warnings into Python warnings. Raises `Violation`
     if a run fails, and `RuntimeError` if the test can't run. It looks for the program `chatroom` in the
     interpreter's environment, then on the `PATH`.
 
     `grid` is a grid file with the agents that the entities ask. `old` is the file or the git revision from which to
-    simulate a deploy, and `backup` is the option `--from`. A time is seconds, a `timedelta`, or a text such as
-    "30d". `limit` lowers limits, as in `{"state": "2KiB", "quota": 10_000}`. With `deny_warnings`, a warning is a
-    `Violation`, unless the tests `accept` it. The report has what the application prints in the failing run, or with
-    `capture=False` in every seed.
+    simulate a deploy, and `backup` corresponds to `--from`. A duration is a number of seconds, a `timedelta`, or a
+    string such as "30d". `limit` lowers limits, as in `{"state": "2KiB", "quota": 10_000}`. With `deny_warnings`, a
+    warning is a `Violation`, unless the tests `accept` it. The report includes the application's output from the
+    failing run, or from every seed with `capture=False`.
 
-    `simulate` adds the declarations of the calling file, and of the other modules that the test runner has
-    imported, such as `conftest.py`. It leaves out those for another application, and those in a file with its own
+    `simulate` adds the declarations of the calling file, and of the other modules that the test runner has imported,
+    such as `conftest.py`. It skips declarations for another application, and those in a file with its own call to
     `simulate`. The handlers run in another process, which pytest's fixtures and patches do not reach. That process
     imports the files again, so a declaration inside a test function is an error.
     """

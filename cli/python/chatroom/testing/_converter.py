@@ -1,4 +1,4 @@
-"""Converts what passes between a mock and the code of the other version, which has classes of its own."""
+"""Converts values passed between a mock and the other version of the application, which has its own classes."""
 
 from __future__ import annotations
 

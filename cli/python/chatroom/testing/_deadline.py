@@ -1,4 +1,4 @@
-"""Gives up a run whose simulated sleeps take longer than real servers would wait."""
+"""Abandons a run whose simulated sleeps take longer than real servers would wait."""
 
 from __future__ import annotations
 

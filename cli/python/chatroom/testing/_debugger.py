@@ -1,7 +1,7 @@
 """Lets `breakpoint()` and `pdb.set_trace()` work in a replay on a terminal, and explains them elsewhere.
 
-The worker never gets the terminal, which a confined one could misuse. The debugger prints as the application does, and
-gets each command from the simulator, which also knows then that the worker does not hang.
+The worker never gets the terminal, because a sandboxed worker could misuse it. The debugger prints the same way as the
+application, and gets each command from the simulator, which therefore knows that the worker is not hung.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Describes an exception on one line, with the place in the user's code."""
+"""Describes an exception on one line, with its location in the user's code."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Follows the application's writes to files, by Python's audit events.
+"""Tracks the application's file writes using Python's audit events.
 
-Without real data, they go into a journal from which the summary names the changed files. With real data, and no
-private copy of the files, they are refused. The kernel may do that too, but it names no way out.
+In a test without real data, writes are recorded so that the summary can list the changed files. With real data and no
+private copy of the files, writes are rejected. The kernel may reject them too, but its error suggests no fix.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""Lets a worker with private files begin anew, without another import of the application.
+"""Resets a worker that has private files, without importing the application again.
 
 The process that has imported the application only waits, while a fork of it does the runs. After a run that has changed
-files, the simulator sends `restart`. The fork then ends, the files are restored, and the next fork begins. Restoring the
-files alone would not do, since a global variable may remember that a folder or a table has been created.
+files, the simulator sends `restart`. The fork then ends, the files are restored, and the next fork begins. Restoring
+the files alone would not be enough, since a global variable may remember that a directory or a table has been created.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Puts mocks in the place of what they replace, however the application has imported that."""
+"""Installs mocks in place of their targets, however the application imported those targets."""
 
 from __future__ import annotations
 

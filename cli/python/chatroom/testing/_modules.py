@@ -1,4 +1,4 @@
-"""Tells the user's modules from libraries, and loads each of the user's files at most once."""
+"""Distinguishes the user's modules from libraries, and loads each of the user's files at most once."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The outside services of a test: decides which mock serves which version, and which mocks miss some requests."""
+"""The external services of a test: decides which mock serves which version, and which mocks miss some requests."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Notices a field that may have been renamed: a stored object has an unknown field, and lacks a declared one."""
+"""Detects a field that may have been renamed: a stored object has an unknown field, and lacks a declared one."""
 
 from __future__ import annotations
 

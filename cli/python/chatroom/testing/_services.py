@@ -1,6 +1,6 @@
-"""Stands between the application and each mock: counts its calls, makes it fail, and lets both versions share it.
+"""Sits between the application and each mock: counts its calls, injects failures, and lets both versions share it.
 
-A mock's instance must stay what the application gets, so its class has its methods wrapped in place.
+The application must receive the mock instance itself, so the methods of the mock's class are wrapped in place.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Sessions: the runs of an `async def` workload, which wait for the results of their calls and for time to pass.
 
-What a session waits for is a *step*. The simulator takes the steps, and resumes the session after each.
+A *step* is an operation that a session awaits. The simulator executes each step, and then resumes the session.
 """
 
 from __future__ import annotations
@@ -37,26 +37,26 @@ _OWNER: contextvars.ContextVar[int] = contextvars.ContextVar("chatroom.session")
 class Session:
     """The client of an `async def` workload. Its calls return and raise as those of `chatroom.aio.Entities` do.
 
-    Several sessions run at once, beside the other workloads, and `asyncio.gather` makes calls race. A refusal or
-    other error of a call ends the session, unless it is caught. Any other exception, such as a failed `assert`, is
-    a violation with the workload's name, also in a task that the session starts and never awaits. A session that
-    nothing can wake gets a warning.
+    Several sessions run concurrently, alongside the other workloads, and `asyncio.gather` makes calls race. A refusal
+    or other error of a call ends the session, unless it is caught. Any other exception, such as a failed `assert`, is a
+    violation named after the workload, even in a task that the session starts and never awaits. A session that nothing
+    can wake gets a warning.
 
-    A saved failure has only each session's name and seed, so a replay runs your workload again, with the results of
-    the present code. A session is stopped after 100 calls and sleeps, with a warning, and shrinking may stop it
-    earlier. Under `--old`, a session runs the workload of the version in charge when it begins. Its exceptions
-    are only warnings before the deploy, and once the other version has run a handler.
+    A saved failure contains only each session's name and seed, so a replay runs your workload again, with the results
+    of the current code. A session is stopped after 100 calls and sleeps, with a warning, and shrinking may stop it
+    earlier. Under `--old`, a session runs the workload of the version that is deployed when the session starts. Before
+    the deploy, and once the other version has run a handler, the session's exceptions are reported only as warnings.
 
-    With `--from`, a session keeps its own keys, and the survey tries its calls on the backup's entities. Its
-    exceptions are only warnings once it has involved one of these: by a call, by a `find` of that type, or through
-    sends between entities.
+    With `--from`, a session keeps its own keys, and the survey (the initial pass over the backup) tries the session's
+    calls on the backup's entities. Once a session has touched an entity from the backup, its exceptions are reported
+    only as warnings. It can touch one by a call, by a `find` on that type, or through sends between entities.
     """
 
     def __init__(self, types: Types, sessions: Sessions) -> None:
         self._types, self._sessions = types, sessions
 
     def get(self, entity: type[E], key: str, *, caller: str = "") -> AsyncRef[E]:
-        """Returns an entity whose methods are coroutines: `await client.get(Account, "ann").deposit(5)`."""
+        """Returns a proxy whose methods are coroutines: `await client.get(Account, "ann").deposit(5)`."""
         return AsyncRef(type_of(entity).cls, key, lambda call: self._call(call.from_client(), caller))
 
     async def generate(self, *entities: type[Any], caller: str = "") -> Any:
@@ -68,9 +68,9 @@ class Session:
         return AsyncFound(parse_query(type_of(entity).cls, conditions), self._fetch)
 
     async def sleep(self, seconds: float | timedelta) -> None:
-        """Waits for at least this long in simulated time, while timers fire and other clients go on.
+        """Waits for at least this long in simulated time, while timers fire and other clients continue.
 
-        It ends after the timers that are due before it. Faults may prolong it by hours or more.
+        Timers that are due earlier fire before the sleep ends. Faults may extend the sleep by hours or more.
         """
         await self._sessions.result({"wait": wire.milliseconds(seconds, "sleep")})
 

@@ -1,4 +1,4 @@
-"""Applies the servers' rule for `sqlite3`, whichever thread runs the handlers: they can't use the import's connections.
+"""Stops handlers from using `sqlite3` connections opened at import, as on servers, whichever thread runs them.
 
 Any later connection may be shared with mocks and invariants, which servers do not have.
 """

@@ -48,12 +48,12 @@ SUITE = Suite()
 
 
 def invariant(entity: type[Any]) -> Callable[[F], F]:
-    """Declares what holds for every committed state of an entity type.
+    """Declares a condition that must hold for every committed state of an entity type.
 
     The function takes an instance and, optionally, its key. It fails by raising or by returning False.
 
     It also fails if it returns something unevaluated, such as a generator without `all(...)` around it. An `assert`
-    without a message is reported with the values of its local variables. The instance has its maps, with all their
+    without a message is reported with the values of its local variables. The instance includes its maps, with all their
     items.
     """
     if not is_entity(entity):
@@ -69,15 +69,15 @@ def invariant(entity: type[Any]) -> Callable[[F], F]:
 
 
 def at_rest(function: F) -> F:
-    """Declares what holds across all entities at the end of a run, when no call is pending.
+    """Declares a condition that must hold across all entities at the end of a run, when no call is pending.
 
     The function takes a `World`. It fails by raising or by returning False.
 
-    Timers, delayed sends and delayed tasks that keep causing new ones are dropped eventually, so that the run can
-    come to rest. If an invariant then fails, they and all schedules get more rounds to put it right: 2,000 within
-    100 years, or 10,000 within two, or 1,200 if they are of sends or tasks. The summary says if timers were
-    dropped. Of the runs that pass, only those of every 25th seed get more rounds, 500 or 150, and none that begin
-    with a backup. So have an `at_rest` invariant say that each chain has ended, such as that every loan is repaid.
+    Endless chains of timers, delayed sends and delayed tasks are eventually dropped, so that the run can finish. If an
+    invariant then fails, those chains and all schedules get extra rounds to satisfy it: 2,000 rounds within 100 years,
+    or 10,000 within two years, or 1,200 for chains of sends or tasks. The summary says if timers were dropped. A
+    passing run gets extra rounds (500 or 150) only for every 25th seed, and never if it starts from a backup. So write
+    an `at_rest` invariant that checks that each chain has ended, for example that every loan is repaid.
     """
     _count_parameters(function, "(world)")
     SUITE.at_rest.append(function)
@@ -88,11 +88,11 @@ def at_rest(function: F) -> F:
 def workload(function: F) -> F:
     """Declares a source of calls, in place of those that are generated from the handlers' annotations.
 
-    The function takes a `Client`, and makes one call or a few, chosen with the module `random`.
-    It is repeated until the run has enough calls. Of several workloads, each repetition uses a random one.
+    The function takes a `Client`, and makes one call or a few, chosen with the module `random`. It is repeated until
+    the run has enough calls. If there are several workloads, each repetition picks one at random.
 
-    An `async def` takes a `Session`, with which it awaits the results of its calls, and sleeps. An error of
-    a call that it does not catch ends it. Any other exception, such as a failed `assert`, is a violation.
+    An `async def` takes a `Session`, with which it awaits the results of its calls, and sleeps. An uncaught error from
+    a call ends the session. Any other exception, such as a failed `assert`, is a violation.
     """
     _count_parameters(function, "(client)", may_await=True)
     SUITE.workloads.append(function)
@@ -103,36 +103,36 @@ def workload(function: F) -> F:
 def mock(target: str, *, fails: Failure | tuple[Failure, ...] | Literal[False] | None = None) -> Callable[[F], F]:
     """Replaces the function or object with a dotted name, such as `"bank.post"`, under `chatroom test`.
 
-    A decorated function is the replacement itself. For a class, each run has a new instance, made without
-    arguments. Like an outside service, the instance keeps its state when a handler's effects are discarded.
+    A decorated function is the replacement itself. For a class, each run gets a new instance, created without
+    arguments. Like an external service, the instance keeps its state when a handler's effects are discarded.
 
-    `fails` is an exception, its class, or a tuple of those. The seed then makes some calls raise one, before or
-    after the mock has run. `False` says that the mock is not meant to fail.
+    `fails` is an exception, an exception class, or a tuple of those. The seed then makes some calls raise one, before
+    or after the mock has run. `False` declares that the mock is not meant to fail.
 
-    `fails` applies to the public methods of a mock object too, and to those of the tests' objects that it holds, as
-    in `client.charges.create()`. To replace an `async def`, write an `async def`. A mock's exceptions go to the
-    handler, which may catch them, even an `AssertionError`. So let the mock record its requests, and check them in
-    an `at_rest` invariant. The mock of a task's function takes the same `task` and arguments.
+    `fails` applies to the public methods of a mock object too, and to the methods of any test-defined objects that the
+    mock holds, as in `client.charges.create()`. To replace an `async def`, write an `async def`. A mock's exceptions go
+    to the handler, which may catch them, even an `AssertionError`. So have the mock record its requests, and check them
+    in an `at_rest` invariant. The mock of a task's function takes the same `task` and arguments.
 
     **What is replaced** depends on the target, which must exist:
 
-    - A function written in Python, also with `lru_cache`, is replaced wherever it is kept: under any alias, in a
-      table or in a default argument. Its mock can still call it.
+    - A function written in Python, even one wrapped in `lru_cache`, is replaced wherever it is referenced: under any
+      alias, in a table or in a default argument. Its mock can still call it.
     - A class, an object or a built-in function is replaced under every global name in your modules, except in the
       tests that declare the mock.
     - A library's function under your module's name, such as `shop.sleep`, is replaced in that module only.
     - A constant, such as a number or a string, is replaced under that name only.
 
-    Mocks take effect after the application has been imported. So if it makes an object during its import, mock that
-    object and not its class; a warning names such a global. It also names one that still holds a real class or
-    object, such as a subclass, a table or `charge = client.charge`.
+    Mocks take effect after the application has been imported. If the application creates an object during import, mock
+    that object rather than its class. You get a warning about such a global, and about any global that still refers to
+    the real class or object, such as a subclass, a table or `charge = client.charge`.
 
-    **With `--old`**, the versions share the new tests' mocks, as they would share outside services. Exceptions,
-    enums and records that pass through a mock get the receiving version's classes. Old code uses a mock of its own
-    tests only if the new tests have none for that function, or if the function's parameters or annotations have
-    changed. The new mock still serves it after a parameter was added at the end, if the mock has a default for
-    that. A mock that is not shared misses some requests, so an `at_rest` invariant that reads it and fails gets
-    only a warning.
+    **With `--old`**, the versions share the new tests' mocks, as they would share external services. Exceptions, enums
+    and records that pass through a mock are converted to the receiving version's classes. Old code uses a mock from its
+    own tests only if the new tests have none for that function, or if the function's parameters or annotations have
+    changed. If a parameter was only appended, and the new mock has a default for it, old code still uses the new mock.
+    A mock that is not shared misses some requests, so if an `at_rest` invariant reads that mock and fails, the failure
+    is only a warning.
     """
     if not isinstance(target, str) or "." not in target:
         raise TypeError(f'@mock of {_name(target)}: expected a dotted name, as in @mock("bank.post")')
@@ -157,9 +157,9 @@ def mock(target: str, *, fails: Failure | tuple[Failure, ...] | Literal[False] |
 def accept(warning: str) -> None:
     """Accepts a warning of `chatroom test`, so that `--deny-warnings` lets it pass. Call it at the top level.
 
-    The report prints what to pass, such as `"renamed-field:Order.total"`. A type in place of the field covers all
-    its fields, and a name alone covers all subjects. An unknown name is an error, and an acceptance that matches no
-    warning gets a note. In a deploy, only the new version's tests can accept warnings.
+    The report prints what to pass, such as `"renamed-field:Order.total"`. Omit the field to cover all fields of the
+    type, or pass only the warning's name to cover every occurrence. An unknown name is an error, and an acceptance that
+    matches no warning gets a note. In a deploy, only the new version's tests can accept warnings.
     """
     if not isinstance(warning, str):
         raise TypeError(f'accept of {_name(warning)}: expected a text, as in accept("renamed-field:Order.total")')

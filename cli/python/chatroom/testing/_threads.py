@@ -1,6 +1,6 @@
-"""Runs handlers and tasks on another thread than the one that has imported the application, as servers do.
+"""Runs handlers and tasks on a different thread from the one that imported the application, as servers do.
 
-The threads take turns, so a seed still determines the run. The tests themselves stay on the importing thread.
+Only one thread runs at a time, so a seed still determines the run. The tests themselves stay on the importing thread.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Keeps the worker's warnings until the simulator has them."""
+"""Buffers the worker's warnings until the simulator has received them."""
 
 from __future__ import annotations
 

@@ -35,7 +35,7 @@ class Client:
         self._count = 0
 
     def get(self, entity: type[E], key: str, *, caller: str = "") -> Sender[E]:
-        """Returns an entity whose methods record calls: `client.get(Account, "ann").deposit(5)`."""
+        """Returns a proxy whose methods record calls: `client.get(Account, "ann").deposit(5)`."""
         return Sender(type_of(entity).cls, key, lambda call: self._record(call.from_client(), caller))
 
     def generate(self, *entities: type[Any], caller: str = "") -> None:
@@ -57,7 +57,7 @@ class Client:
         self._record(random_call(self._types, entities), caller)
 
     def wait(self, seconds: float | timedelta) -> None:
-        """Lets this much simulated time pass before the later calls, while timers fire."""
+        """Lets this much simulated time pass before subsequent calls. Timers fire in the meantime."""
         self._steps.append({"wait": wire.milliseconds(seconds, "wait")})
 
     def _record(self, call: Invocation, caller: str) -> None:

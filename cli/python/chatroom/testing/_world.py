@@ -20,7 +20,7 @@ T = TypeVar("T")
 
 @dataclass(frozen=True)
 class Call:
-    """A client's call, and its result. A call that the client had to repeat is one call."""
+    """A client's call, and its result. A call that the client had to retry appears only once."""
 
     key: str
     handler: str
@@ -93,8 +93,8 @@ class World(Snapshot):
     def start(self) -> Snapshot:
         """The `states`, `stored` and `events` with which the run began. They are empty unless it had a backup.
 
-        `states` reads them with the new code, so to check an `upgrade` or a renamed field, take the JSON from
-        `stored`. Let an invariant over two types compare changes, since a sample may have a loan without its
+        `states` decodes with the new code, so to check an `upgrade` or a renamed field, use the JSON from `stored`. An
+        invariant over two types should compare changes, since a sample of the backup may include a loan without its
         member:
 
         ```python
@@ -107,8 +107,8 @@ class World(Snapshot):
             assert surplus(world) == surplus(world.start)
         ```
 
-        In a run from a backup, an invariant that fails without a look at `start` is no violation if it has read
-        calls, events, a mock or several types. It gets a warning instead.
+        In a run from a backup, a failing invariant causes only a warning if it has read calls, events, a mock or
+        several types without also reading `start`.
         """
         self._reads.has_start = True
         return Snapshot(self._data.get("start") or {}, self._reads)
@@ -116,9 +116,9 @@ class World(Snapshot):
     def calls(self, entity: type[Any], handler: str | None = None) -> list[Call]:
         """Returns the clients' calls to a type, or to one of its handlers. They may have run in another order.
 
-        In a deploy, this leaves out the calls that one of the versions does not understand. If one of those has
-        succeeded, an invariant that reads that type's calls and fails gets only a warning. A run from a backup
-        includes the clients' calls that waited in a mailbox.
+        In a deploy, this omits the calls that one of the versions does not understand. If an omitted call succeeded, a
+        failing invariant that reads that type's calls causes only a warning. A run from a backup includes the clients'
+        calls that were waiting in a mailbox.
         """
         kind = type_of(entity)
         public = [name for name, signature in kind.handlers.items() if not signature.is_internal]
@@ -146,7 +146,7 @@ class World(Snapshot):
         return calls
 
     def mock(self, cls: type[T]) -> T:
-        """Returns this run's instance of a class that has the decorator `mock`."""
+        """Returns this run's instance of a class decorated with `mock`."""
         if (instance := self._mocks(cls)) is None:
             raise ValueError(f"{cls!r}: expected a class with the decorator @mock")
         return cast(T, instance)

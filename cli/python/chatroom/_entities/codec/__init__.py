@@ -1,7 +1,11 @@
 """Conversion between Python values and JSON data, directed by type annotations.
 
-Both directions validate, and `decode` returns what `encode` was given. So a wrong value fails the
-call that produced it, and never reaches a later call.
+Both directions check types, and `decode` returns what `encode` was given. An invalid value therefore fails the call
+that produced it, and never reaches a later call.
+
+There are two validation modes, and `modes` chooses between them. The *default mode* (`validate="always"`) reruns the
+application's validators on every read. The *exact mode* (`validate="input"`) runs them only on input, and restores
+stored values exactly as they were written.
 """
 
 from .base import Codec, Extra, Schemas, Unknown

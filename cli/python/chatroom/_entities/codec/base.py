@@ -1,4 +1,4 @@
-"""What every codec can do."""
+"""The interface that all codecs implement."""
 
 from __future__ import annotations
 

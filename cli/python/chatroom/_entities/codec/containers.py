@@ -1,4 +1,4 @@
-"""Arrays, and objects with any keys."""
+"""Codecs for arrays, and for objects with arbitrary keys."""
 
 from __future__ import annotations
 

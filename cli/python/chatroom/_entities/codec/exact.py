@@ -1,4 +1,4 @@
-"""Pydantic's types under `validate="input"`: written by their annotations, and rebuilt without validation."""
+"""Pydantic types under `validate="input"`: encoded according to their annotations, and rebuilt without validation."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""All that the default mode guesses about an application's validators. Only released programs justify a guess.
+"""The default mode's heuristics about validators. They exist only for compatibility with released programs.
 
 The default mode applies a validator that accepts its own output, and skips one that would convert a value again. These
-functions decide the cases in which running the validator twice does not tell the two apart. Add nothing here:
-`validate="input"` needs no guess.
+functions decide the cases in which running the validator twice can't distinguish the two kinds. Do not add heuristics:
+`validate="input"` needs none.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Remembers what validation has made of a model, so that the default mode knows which fields have changed since.
+"""Remembers a model's values after validation, so that the default mode knows which fields have changed since.
 
-Pydantic itself does not tell `Post(text="&amp;")` from an assignment of that text, which has bypassed the validators.
+Pydantic itself can't distinguish `Post(text="&amp;")` from an assignment of that text, which bypasses the validators.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""What a writer tells typed readers about a field, by spaces between its key and the colon: `{"city" :null}`.
+"""Per-field metadata for typed readers, encoded as spaces between the key and the colon: `{"city" :null}`.
 
-A further field would reach HTTP callers and `upgrade`, be refused by older workers, or be written back by them after it
-has become untrue. Every other reader of JSON skips spaces, and no common formatter puts them only before the colon.
+An extra field would be visible to HTTP callers and `upgrade`, and older workers would either reject it or write it back
+when it is stale. Other JSON parsers ignore spaces, and no common formatter puts them only before the colon.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Reads pydantic's types: input by pydantic's rules, and what the default mode has written by its marks."""
+"""Decodes pydantic types. Input follows pydantic's rules, and data written by the default mode follows its marks."""
 
 from __future__ import annotations
 

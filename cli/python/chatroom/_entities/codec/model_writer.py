@@ -1,8 +1,9 @@
 """Writes pydantic's types in the default mode, whose readers run the validators again.
 
-Pydantic writes the value, and the writer reads it back. A field that differs is written again by its type alone,
-without its serializer or `exclude`, unless a validator undoes that serializer. If the field still differs, validation
-either converts it again, and it is marked as verbatim, or catches up with a change, which is reported.
+Pydantic serializes the value, and the writer reads it back. A field that differs is encoded again using only its type,
+ignoring its serializer and `exclude`, unless a validator reverses that serializer. If the field still differs, there
+are two cases. Either validation converts the value a second time, and the field is marked as verbatim; or validation is
+catching up with a later change to the field, which is reported.
 """
 
 from __future__ import annotations

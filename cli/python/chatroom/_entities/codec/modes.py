@@ -1,7 +1,7 @@
-"""Chooses between the two modes. The type's option selects the writer, and the data selects the reader.
+"""Chooses the validation mode. The type's option selects the writer, and the data selects the reader.
 
-The default mode runs validators again on what it reads. The exact mode, which is `validate="input"`, marks what it
-writes, and nobody validates that. So an application can switch in either direction, and its hosts may differ.
+The exact mode (`validate="input"`) marks the data that it writes, and neither mode runs validators on marked data. An
+application can therefore switch modes in either direction, and different hosts may use different modes.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Looks into pydantic's models and the values around them."""
+"""Inspects pydantic models and the values that contain them."""
 
 from __future__ import annotations
 

@@ -1,8 +1,9 @@
-"""Converts a model without validators, serializers or aliases field by field, at the cost of a dataclass.
+"""The fast path for models without validators, serializers or aliases, which makes them as cheap as dataclasses.
 
-A value that has exactly its declared types and meets its constraints needs no reading back as a whole, and data that
-has exactly the declared fields needs no search for unknown ones. For anything else the functions here raise, without
-having changed it. `Model` then takes the general way, which alone coerces, fills in defaults and words errors.
+Such a model is converted field by field. A value that has exactly its declared types and meets its constraints need not
+be read back, and data with exactly the declared fields need not be searched for unknown fields. In any other case,
+these functions raise without modifying their input. `Model` then falls back to the slow path, which handles coercion,
+defaults and error messages.
 """
 
 from __future__ import annotations

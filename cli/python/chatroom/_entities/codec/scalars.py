@@ -1,4 +1,4 @@
-"""The values that JSON has itself, and enums of them."""
+"""Codecs for JSON's native scalar types, and for enums of them."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""The values of the standard library that JSON has as strings: dates, durations, decimals, UUIDs and bytes.
+"""Standard library types that are encoded as JSON strings: dates, durations, decimals, UUIDs and bytes.
 
-`fromisoformat` and the like accept different texts in each version of Python, so a pattern decides first.
+What `fromisoformat` and similar parsers accept varies between Python versions, so a regex checks the string first.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""How far a reader trusts data against the application's own checks.
+"""Decides when a reader accepts data that fails the application's own checks.
 
-A check that has passed once may fail later, as one that compares with the clock does. Nobody could send accepted data
-again, so its reader overrules such a check. For the rest of that call, so do the writers that pass the data on.
+A check that passed once may fail later, for example if it compares with the clock. Data that was already accepted can't
+be resubmitted, so the reader overrides the failure. So do writers that pass the data on during the same call.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Derives from a type's core schema the validators with which the default mode reads what typed code has written.
+"""Derives validators from a type's core schema, which the default mode uses to read data written by typed code.
 
-The application's validators run on it too, since they may migrate an old field or derive a private attribute.
+The application's validators run on that data too, since they may migrate an old field or derive a private attribute.
 """
 
 from __future__ import annotations

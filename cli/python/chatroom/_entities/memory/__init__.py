@@ -1,1 +1,1 @@
-"""What servers do with a worker's answers, in memory and on a clock of its own, for `Harness`."""
+"""An in-memory implementation of the server side for `Harness`, with its own clock."""

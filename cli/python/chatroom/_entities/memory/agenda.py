@@ -1,4 +1,4 @@
-"""The clock of a `Harness`, and what is to happen on it."""
+"""The clock of a `Harness`, and the work scheduled on it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The real clients of entities, with a `Harness` in the place of their connection."""
+"""The real entity clients, with a `Harness` replacing their connection."""
 
 from __future__ import annotations
 

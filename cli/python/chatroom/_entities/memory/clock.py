@@ -1,4 +1,4 @@
-"""The time of a `Harness`, as the application's code reads it and sleeps in it."""
+"""The simulated time that application code sees when it reads the clock or sleeps in a `Harness`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What servers do for clients: they admit calls, keep the results of those with an idempotency key, and wait."""
+"""The client-facing side of the servers: admits calls, stores results by idempotency key, and waits for replies."""
 
 from __future__ import annotations
 

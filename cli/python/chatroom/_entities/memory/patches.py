@@ -1,7 +1,7 @@
-"""Puts the stand-ins for the system's clock wherever code keeps it, for as long as a `Harness` runs that code.
+"""Patches references to the system clock while a `Harness` runs application code.
 
-Between runs the process is as it was, so libraries that freeze the time find what they expect. What such a
-library or a mock has replaced is left alone.
+The patches are removed between runs, so libraries that freeze time find what they expect. Anything that such a library
+or a mock has already replaced is left alone.
 """
 
 from __future__ import annotations

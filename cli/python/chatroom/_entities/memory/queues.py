@@ -1,4 +1,4 @@
-"""The background tasks of one function: their attempts, pauses and concurrency."""
+"""The background tasks of one function: their attempts, retry delays and concurrency."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Finds keys as the indexes of servers do, by looking at every state."""
+"""Emulates the servers' indexes by scanning every state."""
 
 from __future__ import annotations
 
