@@ -63,7 +63,6 @@ mod event;
 pub mod examples;
 mod format;
 mod frame;
-mod gateway;
 #[cfg(any(feature = "_simulation", not(feature = "_server-only")))]
 pub mod harness;
 #[cfg(not(feature = "_server-only"))]
@@ -82,6 +81,7 @@ mod reference;
 mod replica;
 mod reply;
 mod request;
+mod request_tracker;
 mod server;
 mod settings;
 mod spec_text;

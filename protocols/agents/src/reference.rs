@@ -59,7 +59,7 @@ pub struct Reference {
     /// The servers that have lost a disk.
     lost_disks: BTreeSet<u32>,
     buckets: BTreeMap<BucketAddress, Bucket>,
-    gateways: BTreeMap<(u32, u64), Gateway>,
+    server_runs: BTreeMap<(u32, u64), ServerRun>,
     retries: Retries,
     /// The version of the table that each running server has.
     known: BTreeMap<u32, Arc<Directory>>,
@@ -163,7 +163,7 @@ struct Message {
 
 /// The clients of one incarnation of a server.
 #[derive(Debug, Default)]
-struct Gateway {
+struct ServerRun {
     /// Requests by number, starting at `forgotten + 1`.
     requests: VecDeque<Option<Request>>,
     forgotten: u64,
@@ -214,7 +214,7 @@ impl Group {
     }
 }
 
-impl Gateway {
+impl ServerRun {
     fn get(&mut self, request: u64) -> Option<&mut Request> {
         let index = request.checked_sub(self.forgotten + 1)?;
         self.requests.get_mut(index as usize)?.as_mut()
@@ -308,7 +308,7 @@ impl Reference {
             groups: BTreeMap::new(),
             lost_disks: BTreeSet::new(),
             buckets: BTreeMap::new(),
-            gateways: BTreeMap::new(),
+            server_runs: BTreeMap::new(),
             retries: Retries::default(),
             known: BTreeMap::new(),
         };
@@ -391,8 +391,8 @@ impl Reference {
     /// Records that a server's process has exited. `lost_disk` means that its stored data is gone
     /// too.
     pub fn ended(&mut self, server: u32, lost_disk: bool) {
-        let gateways = self.gateways.range_mut((server, 0)..=(server, u64::MAX));
-        gateways.for_each(|(_, gateway)| gateway.is_over = true);
+        let server_runs = self.server_runs.range_mut((server, 0)..=(server, u64::MAX));
+        server_runs.for_each(|(_, server_run)| server_run.is_over = true);
         self.known.remove(&server);
         self.lost_disks.extend(lost_disk.then_some(server));
         for index in 0..self.directory.groups.len() {
@@ -410,10 +410,10 @@ impl Reference {
 
     /// Records that a client's connection to a server has closed.
     pub fn left(&mut self, server: u32, client: Conn) {
-        let mut gateways = self.gateways.range_mut((server, 0)..=(server, u64::MAX));
-        if let Some((_, gateway)) = gateways.next_back() {
-            gateway.clients.remove(&client);
-            gateway.told.retain(|(of, _), _| *of != client);
+        let mut server_runs = self.server_runs.range_mut((server, 0)..=(server, u64::MAX));
+        if let Some((_, server_run)) = server_runs.next_back() {
+            server_run.clients.remove(&client);
+            server_run.told.retain(|(of, _), _| *of != client);
         }
     }
 
@@ -522,12 +522,12 @@ impl Reference {
                 directory.address(index, message)?,
             ))
         });
-        let gateway = self.gateways.entry((server, incarnation)).or_default();
+        let server_run = self.server_runs.entry((server, incarnation)).or_default();
         // The server answers other requests itself.
-        while gateway.forgotten + (gateway.requests.len() as u64) < request {
-            gateway.requests.push_back(None);
+        while server_run.forgotten + (server_run.requests.len() as u64) < request {
+            server_run.requests.push_back(None);
         }
-        if let Some(last) = gateway.requests.back_mut() {
+        if let Some(last) = server_run.requests.back_mut() {
             *last = Some(Request {
                 step,
                 advanced: step,
@@ -541,7 +541,7 @@ impl Reference {
                 answers: Vec::new(),
             });
         }
-        gateway
+        server_run
             .clients
             .entry(client)
             .or_default()
@@ -564,14 +564,16 @@ impl Reference {
         else {
             return Ok(Answer::Own);
         };
-        let gateway = self.gateways.entry((server, incarnation)).or_default();
-        let mut open = gateway
+        let server_run = self.server_runs.entry((server, incarnation)).or_default();
+        let mut open = server_run
             .clients
             .get_mut(&client)
             .map(core::mem::take)
             .unwrap_or_default();
         while let Some(first) = open.front().copied().filter(|first| *first <= request) {
-            let has_no_reply = gateway.get(first).is_none_or(|earlier| earlier.is_one_way);
+            let has_no_reply = server_run
+                .get(first)
+                .is_none_or(|earlier| earlier.is_one_way);
             check(
                 first == request || has_no_reply,
                 Self::ANSWERS,
@@ -581,10 +583,10 @@ impl Reference {
             open.pop_front();
         }
         // Unless the client has left.
-        if let Some(asked) = gateway.clients.get_mut(&client) {
+        if let Some(asked) = server_run.clients.get_mut(&client) {
             *asked = open;
         }
-        let Some(found) = gateway.get(request) else {
+        let Some(found) = server_run.get(request) else {
             return Ok(Answer::Own);
         };
         if is_error {
@@ -608,8 +610,8 @@ impl Reference {
             let message = echo(&found.message);
             format!("{sender}, {message}, is answered, though no agent has answered it")
         })?;
-        if let Some(request) = gateway.remove(request) {
-            gateway.tell(step, &request)?;
+        if let Some(request) = server_run.remove(request) {
+            server_run.tell(step, &request)?;
         }
         Ok(Answer::Text(texts))
     }
@@ -789,9 +791,9 @@ impl Reference {
                     )
                 })?;
                 *last = *request;
-                let gateway = self.gateways.entry((*server, *incarnation)).or_default();
-                let is_old = *request <= gateway.forgotten + gateway.requests.len() as u64;
-                let is_known = match gateway.get(*request) {
+                let server_run = self.server_runs.entry((*server, *incarnation)).or_default();
+                let is_old = *request <= server_run.forgotten + server_run.requests.len() as u64;
+                let is_known = match server_run.get(*request) {
                     Some(asked) => {
                         asked.agent.as_ref().is_some_and(|(_, to)| *to == address)
                             && asked.message == observed.message
@@ -1020,8 +1022,8 @@ impl Reference {
                 incarnation,
                 request,
             } = to.0
-                && let Some(gateway) = self.gateways.get_mut(&(server, incarnation))
-                && let Some(request) = gateway.get(request)
+                && let Some(server_run) = self.server_runs.get_mut(&(server, incarnation))
+                && let Some(request) = server_run.get(request)
             {
                 if let Some(key) = request.retry {
                     let receipt = (is_one_way && to == *sender).then_some(NO_LINES);

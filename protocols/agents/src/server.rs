@@ -64,9 +64,9 @@ use crate::directory::Directory;
 use crate::entity_host::EntityHost;
 use crate::event::{AgentsEvent, Cx};
 use crate::format::Format;
-use crate::gateway::Gateway;
 use crate::reply::Reply;
 use crate::request::{is_backup_command, is_session_command, is_store_backup};
+use crate::request_tracker::RequestTracker;
 use crate::table::Table;
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -120,7 +120,7 @@ pub struct Agents {
     peers: Peers,
     groups: Groups,
     losses: Losses,
-    gateway: Gateway,
+    tracker: RequestTracker,
     answer_warnings: AnswerWarnings,
     entities: EntityHost,
     denials: Denials,
@@ -163,7 +163,7 @@ impl Agents {
     /// Borrows [`Clients`] together with the parts that submit their requests through it.
     const fn split(&mut self) -> (Clients<'_>, &mut EntityHost, &mut Denials) {
         let clients = Clients {
-            gateway: &mut self.gateway,
+            tracker: &mut self.tracker,
             groups: &mut self.groups,
             peers: &self.peers,
             losses: &self.losses,
@@ -183,7 +183,7 @@ impl Agents {
 
     const fn backups(&mut self) -> (&mut Backups, backup::Server<'_>) {
         let server = backup::Server {
-            gateway: &mut self.gateway,
+            tracker: &mut self.tracker,
             groups: &mut self.groups,
             peers: &mut self.peers,
             losses: &self.losses,
@@ -240,7 +240,7 @@ impl Protocol for Agents {
             groups: Groups::new(Arc::clone(&setup), directory),
             setup,
             losses: Losses::default(),
-            gateway: Gateway::new(config.id, config.incarnation, &config.limits),
+            tracker: RequestTracker::new(config.id, config.incarnation, &config.limits),
             answer_warnings: AnswerWarnings::default(),
             entities: EntityHost::default(),
             denials: Denials::default(),
@@ -318,17 +318,17 @@ impl Protocol for Agents {
 
     fn client_closed(&mut self, client: Conn) {
         self.clients().cancel_batch(client);
-        self.gateway.close(client);
+        self.tracker.close(client);
         self.entities.disconnect(client);
     }
 
     fn client_finished(&mut self, client: Conn) -> bool {
         self.entities.dismiss(client);
-        let Some(reads) = self.gateway.reads(client) else {
+        let Some(reads) = self.tracker.reads(client) else {
             return false;
         };
         reads.is_finished = true;
-        self.gateway.readers.ready.insert(client);
+        self.tracker.readers.ready.insert(client);
         true
     }
 
@@ -434,7 +434,7 @@ impl Protocol for Agents {
     }
 
     fn refused(&mut self, cx: &mut Cx<'_>, client: Conn, reason: &str) {
-        let replies = self.gateway.refuse(client, cx.error_code(), reason.into());
+        let replies = self.tracker.refuse(client, cx.error_code(), reason.into());
         self.clients().reply(cx, replies);
     }
 
@@ -445,7 +445,7 @@ impl Protocol for Agents {
             self.describe_for(cx, client),
             cx.readiness(self)
         );
-        let replies = self.gateway.reply(client, Reply::text(line));
+        let replies = self.tracker.reply(client, Reply::text(line));
         self.clients().reply(cx, replies);
     }
 
@@ -491,7 +491,7 @@ impl Protocol for Agents {
     }
 
     fn owes(&self, client: Conn) -> bool {
-        self.gateway.owes(client) || self.entities.owes(client)
+        self.tracker.owes(client) || self.entities.owes(client)
     }
 
     fn timeout(&mut self, cx: &mut Cx<'_>) {
@@ -535,7 +535,7 @@ impl Protocol for Agents {
             .chain(self.scrubber.next_timeout())
             .chain(self.entities.next_timeout())
             .chain(self.storage.works_at)
-            .chain(self.gateway.readers.by_deadline.first().map(|(at, _)| *at))
+            .chain(self.tracker.readers.by_deadline.first().map(|(at, _)| *at))
             .min()
     }
 }

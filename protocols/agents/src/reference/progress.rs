@@ -4,7 +4,7 @@
 //! cluster metadata, which the *metadata agent* replicates. *Log time* is a group's replicated
 //! clock: the timestamps that its leader puts into the log.
 
-use super::{Gateway, Group, History, Reference, Unfinished, echo};
+use super::{Group, History, Reference, ServerRun, Unfinished, echo};
 use crate::agent::BucketAddress;
 use crate::state::ISSUING_BUCKET;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -100,9 +100,9 @@ impl Reference {
                 self.add_outputs(*address, history, &mut found);
             }
         }
-        for ((server, _), gateway) in &self.gateways {
-            if !gateway.is_over {
-                self.add_requests(*server, gateway, &mut found);
+        for ((server, _), server_run) in &self.server_runs {
+            if !server_run.is_over {
+                self.add_requests(*server, server_run, &mut found);
             }
         }
         found
@@ -192,12 +192,12 @@ impl Reference {
 
     /// Adds the requests of a server's clients. A reply also waits for the earlier ones to its
     /// client.
-    fn add_requests(&self, server: u32, gateway: &Gateway, found: &mut Vec<Pending>) {
+    fn add_requests(&self, server: u32, server_run: &ServerRun, found: &mut Vec<Pending>) {
         let mut awaited = BTreeMap::<_, (u64, Vec<_>)>::new();
         // Clients behind a reply that no agent has given, or that was lost with its agent's state.
         let mut blocked = BTreeSet::new();
-        for request in gateway.requests.iter().flatten() {
-            let is_open = !request.is_over && gateway.clients.contains_key(&request.client);
+        for request in server_run.requests.iter().flatten() {
+            let is_open = !request.is_over && server_run.clients.contains_key(&request.client);
             let Some((name, address)) = request.agent.as_ref().filter(|_| is_open) else {
                 continue;
             };

@@ -1,7 +1,7 @@
 //! Checks reads that bypass the log: each shows a state that the agent has had, and a client's
 //! states never go back.
 
-use super::{Fault, Gateway, History, KEPT, Reference, Request, check, echo};
+use super::{Fault, History, KEPT, Reference, Request, ServerRun, check, echo};
 use crate::agent::{BucketAddress, Origin};
 use crate::directory::Agent;
 use crate::event::Observed;
@@ -47,7 +47,7 @@ impl History {
     }
 }
 
-impl Gateway {
+impl ServerRun {
     /// Records which state a reply shows to its client, and checks that a local read is not older
     /// than the previous reply.
     pub(super) fn tell(&mut self, step: u64, request: &Request) -> Result<(), Fault> {
@@ -112,8 +112,8 @@ impl Reference {
             } = at.sender.0
         {
             self.ask(step, client, &at.sender, agent, &at.message);
-            let gateway = self.gateways.get_mut(&(server, incarnation));
-            if let Some(request) = gateway.and_then(|gateway| gateway.get(request)) {
+            let server_run = self.server_runs.get_mut(&(server, incarnation));
+            if let Some(request) = server_run.and_then(|server_run| server_run.get(request)) {
                 request.answers.push((author, answer));
                 request.seen = Some(((at.epoch, at.index), true));
             }

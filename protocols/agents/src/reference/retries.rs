@@ -71,8 +71,8 @@ impl Reference {
             incarnation,
             request,
         } = sender.0
-            && let Some(gateway) = self.gateways.get_mut(&(server, incarnation))
-            && let Some(request) = gateway.get(request)
+            && let Some(server_run) = self.server_runs.get_mut(&(server, incarnation))
+            && let Some(request) = server_run.get(request)
         {
             request.retry = request.agent.as_ref().map(|(_, address)| (*address, id));
         }

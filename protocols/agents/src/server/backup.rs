@@ -21,9 +21,9 @@ use crate::agent::echo;
 use crate::directory::Directory;
 use crate::event::Cx;
 use crate::frame::Item;
-use crate::gateway::Gateway;
 use crate::keys::GroupId;
 use crate::reply::Reply;
+use crate::request_tracker::RequestTracker;
 use alloc::collections::VecDeque;
 use alloc::format;
 pub(super) use calls::{Call, read_outcome};
@@ -41,7 +41,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_millis(30_000);
 
 /// What backups and restores use of their server.
 pub(super) struct Server<'a> {
-    pub(super) gateway: &'a mut Gateway,
+    pub(super) tracker: &'a mut RequestTracker,
     pub(super) groups: &'a mut Groups,
     pub(super) peers: &'a mut Peers,
     pub(super) losses: &'a Losses,
@@ -50,7 +50,7 @@ pub(super) struct Server<'a> {
 impl Server<'_> {
     const fn clients(&mut self) -> Clients<'_> {
         Clients {
-            gateway: self.gateway,
+            tracker: self.tracker,
             groups: self.groups,
             peers: self.peers,
             losses: self.losses,
@@ -139,7 +139,7 @@ impl Backups {
             return Err((ErrorCode::Unavailable, why.into()));
         }
         job.requests
-            .push_back((server.gateway.reserve(client, input.len()), request));
+            .push_back((server.tracker.reserve(client, input.len()), request));
         server.clients().throttle(cx);
         Ok(())
     }
@@ -160,7 +160,7 @@ impl Backups {
     /// exited. Its last requests could otherwise keep the server busy until they time out.
     fn replace_departed_job(&mut self, cx: &mut Cx<'_>, server: &mut Server<'_>, successor: Conn) {
         let has_departed = |job: &mut Job| {
-            let reads = server.gateway.reads(job.client);
+            let reads = server.tracker.reads(job.client);
             job.client != successor && reads.is_some_and(|reads| reads.is_finished)
         };
         if let Some(mut job) = self.job.take_if(has_departed) {
@@ -174,7 +174,7 @@ impl Backups {
                 )
             };
             let answers = job.requests.into_iter().map(fail).collect();
-            let replies = server.gateway.handle_answers(answers);
+            let replies = server.tracker.handle_answers(answers);
             server.clients().reply(cx, replies);
         }
     }

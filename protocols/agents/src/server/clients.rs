@@ -1,7 +1,7 @@
 //! Serves the clients of agents: submits their requests, and writes the replies to their
 //! connections.
 //!
-//! The state is in the [`Gateway`], which tracks each request until its reply is ready. [`Clients`]
+//! The state is in the [`RequestTracker`], which tracks each request until its reply is ready. [`Clients`]
 //! borrows it together with what says where a request must go, and whether it can succeed.
 
 mod queries;
@@ -17,9 +17,9 @@ use super::losses::Losses;
 use super::peers::Peers;
 use crate::agent::BucketAddress;
 use crate::event::{AgentsEvent, Cx};
-use crate::gateway::{Gateway, Replies};
 use crate::reply::{NO_LINES, Reply};
 use crate::request::{Header, Request};
+use crate::request_tracker::{Replies, RequestTracker};
 use crate::trace;
 use alloc::format;
 use alloc::string::String;
@@ -33,7 +33,7 @@ use chatroom_replica::framing;
 const LINE_COUNT: &str = "@lines ";
 
 pub(super) struct Clients<'a> {
-    pub(super) gateway: &'a mut Gateway,
+    pub(super) tracker: &'a mut RequestTracker,
     pub(super) groups: &'a mut Groups,
     pub(super) peers: &'a Peers,
     pub(super) losses: &'a Losses,
@@ -48,7 +48,7 @@ impl Clients<'_> {
         code: ErrorCode,
         why: String,
     ) {
-        let replies = self.gateway.refuse(client, code, why);
+        let replies = self.tracker.refuse(client, code, why);
         self.reply(cx, replies);
     }
 
@@ -64,7 +64,7 @@ impl Clients<'_> {
     }
 
     /// Queues a message whose reply does not wait for the client's earlier ones, but appears in
-    /// the gateway's `detached_replies`. Returns its request number.
+    /// the tracker's `detached_replies`. Returns its request number.
     pub(super) fn submit_detached(
         &mut self,
         cx: &mut Cx<'_>,
@@ -73,13 +73,13 @@ impl Clients<'_> {
         message: &[u8],
     ) -> u64 {
         let request = self.submit(cx, (None, message), address);
-        self.gateway.detached.insert(request, client);
+        self.tracker.detached.insert(request, client);
         if trace::observes(cx)
             && let Some(agent) = self.groups.directory.agent(address.agent)
         {
             let asked = AgentsEvent::Asked {
                 client,
-                sender: self.gateway.sender(request),
+                sender: self.tracker.sender(request),
                 agent: Arc::clone(&self.groups.directory.agents[agent].name),
                 message: message.into(),
             };
@@ -119,7 +119,7 @@ impl Clients<'_> {
                 .has_short_reply(&request.message)
         });
         let number = self
-            .gateway
+            .tracker
             .submit(cx.now(), client, request, address, has_short_reply);
         self.throttle(cx);
         number
@@ -147,13 +147,13 @@ impl Clients<'_> {
     /// reply.
     pub(super) fn complete_reserved(&mut self, cx: &mut Cx<'_>, number: u64, reply: Reply) {
         let answer = (self.groups.setup.incarnation, number, reply);
-        let replies = self.gateway.handle_answers([answer].into());
+        let replies = self.tracker.handle_answers([answer].into());
         self.reply(cx, replies);
     }
 
     /// Stops reading from a client whose latest request has exceeded a flow-control limit.
     pub(super) fn throttle(&mut self, cx: &mut Cx<'_>) {
-        if let Some(client) = self.gateway.newly_throttled.take() {
+        if let Some(client) = self.tracker.newly_throttled.take() {
             cx.throttle(client, true);
         }
     }
@@ -162,7 +162,7 @@ impl Clients<'_> {
         if trace::observes(cx) {
             let answered = AgentsEvent::Answered {
                 client,
-                sender: self.gateway.sender(request),
+                sender: self.tracker.sender(request),
                 is_error: matches!(reply, Reply::Error(..)),
                 text: match reply {
                     Reply::OneWay => Vec::new(),
@@ -208,7 +208,7 @@ impl Clients<'_> {
             }
             let needs_count = text.contains(&b'\n')
                 || text.starts_with(LINE_COUNT.as_bytes()) && reply != Reply::Handled;
-            if needs_count && self.gateway.counts_lines(client, request) {
+            if needs_count && self.tracker.counts_lines(client, request) {
                 let count = text.split(|byte| *byte == b'\n').count();
                 lines.1.extend(format!("{LINE_COUNT}{count}\n").bytes());
             }

@@ -23,13 +23,13 @@ impl Agents {
         match command {
             Command::Message(COUNT_LINES) => {
                 self.clients().flush_reads(cx, client);
-                self.gateway.count_lines(client);
-                let replies = self.gateway.reply(client, Reply::text("lines"));
+                self.tracker.count_lines(client);
+                let replies = self.tracker.reply(client, Reply::text("lines"));
                 self.clients().reply(cx, replies);
             }
             Command::Message(GREETING) => {
                 self.entities.connect(client);
-                let replies = self.gateway.reply(client, Reply::text("entities"));
+                let replies = self.tracker.reply(client, Reply::text("entities"));
                 self.clients().reply(cx, replies);
             }
             Command::Message(line) => self.handle_request(cx, client, line.as_bytes()),
@@ -37,7 +37,7 @@ impl Agents {
             Command::Choose(name) => {
                 // Select even an unknown name, so that the client's requests don't go to the
                 // previous agent.
-                self.gateway.choose(client, name);
+                self.tracker.choose(client, name);
                 if self.groups.directory.find(name).is_none() {
                     let names: Vec<_> = self.groups.directory.names().take(20).collect();
                     let why = format!("{UNKNOWN_AGENT}{name:?}: expected {}", names.join(", "));
@@ -63,7 +63,7 @@ impl Agents {
     /// it gets only `role`.
     pub(super) fn describe_for(&self, cx: &Cx<'_>, client: Conn) -> String {
         if !cx.is_framed(client)
-            || self.gateway.agent_of(client).is_some()
+            || self.tracker.agent_of(client).is_some()
             || !self.defaults_to_store()
         {
             return self.report().describe();
@@ -125,7 +125,7 @@ impl Agents {
             .agents
             .first()
             .map(|agent| &*agent.name);
-        let Some(name) = self.gateway.agent_of(client).or(first) else {
+        let Some(name) = self.tracker.agent_of(client).or(first) else {
             let why = "the grid's file has no agents";
             self.clients()
                 .refuse_request(cx, client, ErrorCode::Unavailable, why.into());
@@ -147,9 +147,9 @@ impl Agents {
 
     /// Reads again from the clients that have room.
     pub(super) fn unthrottle(&mut self, cx: &mut Cx<'_>) {
-        for client in self.gateway.unthrottle() {
+        for client in self.tracker.unthrottle() {
             cx.throttle(client, false);
-            if let Some(request) = self.gateway.lift_barrier(client) {
+            if let Some(request) = self.tracker.lift_barrier(client) {
                 self.resume_request(cx, client, request);
             }
         }
@@ -159,7 +159,7 @@ impl Agents {
         let table = &self.groups.directory.table;
         let answer = match order {
             Order::Want(what) => {
-                let lines = self.gateway.wants(client);
+                let lines = self.tracker.wants(client);
                 // An oversized description is refused as a whole by `plan` or `apply`.
                 if lines.len() <= MAX_TABLE {
                     lines.extend([what, "\n"]);
@@ -174,7 +174,7 @@ impl Agents {
             }
             Order::Clock => return cx.reply(client, &trace::line(cx.now(), &[])),
             Order::Plan => {
-                let mut items = self.gateway.wants(client).lines();
+                let mut items = self.tracker.wants(client).lines();
                 let is_typed = items.any(|item| item == TYPED_STEPS);
                 self.prepare(cx, client).map(|next| {
                     let table = &self.groups.directory.table;
@@ -203,7 +203,7 @@ impl Agents {
             Ok(text) => Reply::text(text),
             Err((code, why)) => Reply::Error(code, why),
         };
-        let replies = self.gateway.reply(client, reply);
+        let replies = self.tracker.reply(client, reply);
         self.clients().reply(cx, replies);
     }
 
@@ -215,7 +215,7 @@ impl Agents {
             peers: &self.peers,
             losses: &self.losses,
         };
-        let next = planner.prepare(&core::mem::take(self.gateway.wants(client)))?;
+        let next = planner.prepare(&core::mem::take(self.tracker.wants(client)))?;
         self.groups
             .check_room_for_moves(cx, &self.peers, &next)
             .map_err(|why| (ErrorCode::Rejected, why))?;

@@ -71,9 +71,9 @@ impl Denials {
             return clients.refuse_request(cx, client, ErrorCode::Invalid, reason);
         }
         clients.flush_reads(cx, client);
-        let request = clients.gateway.reserve(client, reason.len());
+        let request = clients.tracker.reserve(client, reason.len());
         clients.throttle(cx);
-        let name = String::from(clients.gateway.agent_of(client).unwrap_or_default());
+        let name = String::from(clients.tracker.agent_of(client).unwrap_or_default());
         self.deny(cx, clients, requester(request), &name, reason);
     }
 
@@ -109,7 +109,7 @@ impl Denials {
             requester,
             name: name.chars().take(MAX_NAME).collect(),
             reason,
-            batch: clients.gateway.readers.next_batch(),
+            batch: clients.tracker.readers.next_batch(),
             deadline: cx.now() + clients.groups.setup.times.patience(TIMEOUT),
         });
         self.asks_at = Some(cx.now());
@@ -150,7 +150,7 @@ impl Denials {
             && let Some(group) = clients.groups.directory.register_group()
         {
             self.asks_at = Some(now + TICK);
-            let batch = clients.gateway.readers.next_batch();
+            let batch = clients.tracker.readers.next_batch();
             let query = Query::Messages([(0, VERSION_QUERY.into())].into());
             clients.send_query(cx, group, batch, query);
         }

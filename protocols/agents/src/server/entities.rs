@@ -8,11 +8,11 @@ use crate::entity_host::Server;
 use crate::event::Cx;
 use crate::format::Format;
 use crate::frame::Item;
-use crate::gateway::Availability;
 use crate::keys::GroupId;
 use crate::message::Endpoint;
 use crate::query::Query;
 use crate::replica::Replica;
+use crate::request_tracker::Availability;
 use alloc::collections::BTreeSet;
 use alloc::string::String;
 use chatroom_core::ErrorCode;
@@ -81,7 +81,7 @@ impl Server for Clients<'_> {
 
     fn obstacle(&self, address: BucketAddress) -> Option<String> {
         let loss = self.losses.loss_at(self.groups, self.peers, address);
-        loss.or_else(|| self.gateway.overload(address.agent))
+        loss.or_else(|| self.tracker.overload(address.agent))
     }
 
     fn submit(
@@ -95,11 +95,11 @@ impl Server for Clients<'_> {
     }
 
     fn abandon(&mut self, request: u64) {
-        self.gateway.abandon(request);
+        self.tracker.abandon(request);
     }
 
     fn query(&mut self, cx: &mut Cx<'_>, groups: Range<usize>, query: &Query) -> u64 {
-        let batch = self.gateway.readers.next_batch();
+        let batch = self.tracker.readers.next_batch();
         for group in groups {
             self.send_query(cx, group, batch, query.clone());
         }

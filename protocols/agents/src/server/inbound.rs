@@ -87,7 +87,7 @@ impl Agents {
                     balance::handle_offer(cx, &mut self.groups, &self.peers, peer, group, links);
                 }
                 Item::Hello(hello) => {
-                    self.gateway.last_hello_at = cx.now();
+                    self.tracker.last_hello_at = cx.now();
                     self.handle_hello(cx, peer, hello);
                 }
                 Item::Leads { group: id, size } => {
@@ -216,7 +216,7 @@ impl Agents {
                 by: Endpoint::Agent(address),
                 at,
             } => {
-                self.gateway.handle_ack(address, at, &mut envelopes);
+                self.tracker.handle_ack(address, at, &mut envelopes);
             }
             Content::Answer {
                 from,
@@ -224,7 +224,7 @@ impl Agents {
                 after,
                 outgoing,
             } => {
-                if self.gateway.receive(from, (at, after), &mut envelopes)
+                if self.tracker.receive(from, (at, after), &mut envelopes)
                     && let Some((incarnation, request, reply)) = outgoing.into_answer()
                 {
                     // The replica here may be about to apply the first answer to the same request.
@@ -235,7 +235,7 @@ impl Agents {
                         self.dispatch(cx);
                     }
                     if matches!(reply, Reply::Text(Some(_)))
-                        && self.gateway.was_answered(incarnation, request)
+                        && self.tracker.was_answered(incarnation, request)
                     {
                         self.answer_warnings.warn(
                             cx,
@@ -245,7 +245,7 @@ impl Agents {
                         );
                     }
                     let answer = (incarnation, request, reply);
-                    let replies = self.gateway.handle_answers([answer].into());
+                    let replies = self.tracker.handle_answers([answer].into());
                     self.clients().reply(cx, replies);
                 }
             }
@@ -265,7 +265,7 @@ impl Agents {
         if id.incarnation != self.setup.incarnation {
             return;
         }
-        if let Some(&client) = self.gateway.readers.by_batch.get(&id.batch) {
+        if let Some(&client) = self.tracker.readers.by_batch.get(&id.batch) {
             return self.clients().handle_result(cx, client, group, result);
         }
         if self.groups.directory.find_group(group) == self.groups.directory.register_group() {

@@ -263,7 +263,7 @@ impl Flawed {
         message: &[u8],
     ) -> Option<()> {
         let directory = &self.agents.groups.directory;
-        let agent = directory.find(self.agents.gateway.agent_of(client)?);
+        let agent = directory.find(self.agents.tracker.agent_of(client)?);
         let agent = agent.filter(|agent| directory.agents[*agent].local_reads)?;
         let address = directory.address(agent, message)?;
         self.agents
@@ -701,7 +701,7 @@ impl Protocol for Flawed {
         self.inject_leader_bug();
         if self.has(Flaw::AnyOrder) {
             let mut replies = Vec::new();
-            for (conn, client) in &mut self.agents.gateway.clients {
+            for (conn, client) in &mut self.agents.tracker.clients {
                 while let Some((request, reply)) = client.pipeline.inject_reordering_bug() {
                     replies.push((*conn, request, reply));
                 }
@@ -728,7 +728,7 @@ impl Protocol for Flawed {
 
     fn timeout(&mut self, cx: &mut Cx<'_>) {
         if self.has(Flaw::Renumbered) {
-            for stream in self.agents.gateway.streams.values_mut() {
+            for stream in self.agents.tracker.streams.values_mut() {
                 for waiting in &mut stream.waiting {
                     stream.last.number += 1;
                     waiting.number = stream.last.number;

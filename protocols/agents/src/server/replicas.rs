@@ -30,7 +30,7 @@ impl Agents {
         };
         let replica = self.groups.new_replica(env, false);
         let before = self.groups.replicas[group].replace(replica);
-        self.gateway.readers.version = None;
+        self.tracker.readers.version = None;
         for peer in directory.group(group).hosts() {
             self.groups.pair(&self.peers, group, peer);
         }
@@ -58,7 +58,7 @@ impl Agents {
             return cx.crash();
         }
         if replica.has_diverged(env.scope.group) {
-            self.gateway.relay(env.now, env.scope.agent.id);
+            self.tracker.relay(env.now, env.scope.agent.id);
         }
         if replica.needs_ticks() {
             self.groups.timers.ticking.insert(group);
@@ -124,7 +124,7 @@ impl Agents {
         self.groups.outputs.messages = outputs.messages;
         self.groups.outputs.bytes = outputs.bytes;
         if !outputs.answers.is_empty() {
-            let replies = self.gateway.handle_answers(outputs.answers);
+            let replies = self.tracker.handle_answers(outputs.answers);
             self.clients().reply(cx, replies);
         }
         let envelopes = outputs.envelopes.into_iter().map(|envelope| (0, envelope));
@@ -134,7 +134,7 @@ impl Agents {
                 .announce_buckets(cx, &mut self.peers, group, buckets);
         }
         for group in outputs.skipped {
-            for address in self.gateway.addresses() {
+            for address in self.tracker.addresses() {
                 if self.groups.group_of(Endpoint::Agent(address)) == Some(group)
                     && let Some(Replica { state, .. }) = &self.groups.replicas[group]
                     && state.assignment.steady.contains(&self.setup.id)
@@ -144,14 +144,14 @@ impl Agents {
                         Endpoint::Server(self.setup.id),
                         self.setup.incarnation,
                     );
-                    let replies = self.gateway.skip(address, at);
+                    let replies = self.tracker.skip(address, at);
                     self.clients().reply(cx, replies);
                 }
             }
             // The skipped slots may have had another assignment, or buckets that have since moved
             // away.
             if self.groups.directory.group(group).initial_voters == 0 {
-                self.gateway.mark_replies_maybe_missed();
+                self.tracker.mark_replies_maybe_missed();
             }
         }
         for (group, server, message) in outputs.retries {
@@ -173,9 +173,9 @@ impl Agents {
     /// Retransmits all unacknowledged messages to the endpoints that `concerns` selects.
     pub(super) fn send_again(&mut self, now: Instant, concerns: impl Fn(&Self, Endpoint) -> bool) {
         let mut envelopes = Vec::new();
-        for address in self.gateway.addresses() {
+        for address in self.tracker.addresses() {
             if concerns(self, Endpoint::Agent(address)) {
-                self.gateway.send_all(now, address, &mut envelopes);
+                self.tracker.send_all(now, address, &mut envelopes);
             }
         }
         self.groups

@@ -30,9 +30,9 @@ impl Agents {
         }
         for _ in 0..MAX_STEPS {
             self.dispatch(cx);
-            if !self.gateway.unsent.is_empty() {
+            if !self.tracker.unsent.is_empty() {
                 let mut envelopes = Vec::new();
-                self.gateway.flush(cx.now(), &mut envelopes);
+                self.tracker.flush(cx.now(), &mut envelopes);
                 self.groups
                     .envelopes
                     .extend(envelopes.into_iter().map(|envelope| (0, envelope)));
@@ -57,7 +57,7 @@ impl Agents {
                     &mut self.groups,
                     &self.peers,
                     &mut self.storage,
-                    &mut self.gateway,
+                    &mut self.tracker,
                 );
                 self.dispatch(cx);
                 self.serve_entities(cx);
@@ -71,7 +71,7 @@ impl Agents {
             }
         }
         self.dispatch(cx);
-        if table_needs_ticks(&self.groups) || self.gateway.needs_ticks() {
+        if table_needs_ticks(&self.groups) || self.tracker.needs_ticks() {
             self.groups.timers.request_tick(cx.now());
         }
         self.maintain_storage(cx);
@@ -87,7 +87,7 @@ impl Agents {
             shutdown.advance(
                 cx,
                 &mut self.groups,
-                &self.gateway,
+                &self.tracker,
                 &self.storage.journal,
                 is_busy,
             );
@@ -98,7 +98,7 @@ impl Agents {
     /// out the calls that are ready to run.
     fn serve_entities(&mut self, cx: &mut Cx<'_>) {
         let (clients, entities, _) = self.split();
-        for (client, request, reply) in core::mem::take(&mut clients.gateway.detached_replies) {
+        for (client, request, reply) in core::mem::take(&mut clients.tracker.detached_replies) {
             if reply != Reply::Text(None) {
                 clients.trace_reply(cx, client, request, &reply);
             }
@@ -118,9 +118,9 @@ impl Agents {
         !(self.groups.envelopes.is_empty()
             && self.groups.dirty.is_empty()
             && self.groups.reachable.is_empty()
-            && self.gateway.readers.ready.is_empty()
-            && self.gateway.detached_replies.is_empty()
-            && self.gateway.unsent.is_empty())
+            && self.tracker.readers.ready.is_empty()
+            && self.tracker.detached_replies.is_empty()
+            && self.tracker.unsent.is_empty())
             || self.entities.has_news()
     }
 

@@ -18,9 +18,9 @@ use super::setup::{Setup, TICK};
 use super::storage::Storage;
 use crate::event::Cx;
 use crate::frame::Item;
-use crate::gateway::Gateway;
 use crate::keys::{GroupId, mix};
 use crate::query::QueryResult;
+use crate::request_tracker::RequestTracker;
 use alloc::collections::{BTreeSet, VecDeque};
 use catch_up::CatchUp;
 use chatroom_core::ProtocolGauge;
@@ -186,7 +186,7 @@ impl Scrubber {
         groups: &mut Groups,
         peers: &Peers,
         storage: &mut Storage,
-        gateway: &mut Gateway,
+        tracker: &mut RequestTracker,
     ) {
         if groups.setup.is_ephemeral {
             self.done = self.requested;
@@ -206,7 +206,7 @@ impl Scrubber {
             let (number, catch_up) = self.catch_up.get_or_insert_with(|| {
                 (
                     self.requested,
-                    CatchUp::new(groups, gateway.readers.next_batch()),
+                    CatchUp::new(groups, tracker.readers.next_batch()),
                 )
             });
             if catch_up.advance(cx, groups, peers) {

@@ -2,7 +2,7 @@
 
 use crate::agent::MAX_MESSAGE;
 use crate::composition::Composition;
-use crate::gateway::LEADER_TIMEOUT_FACTOR;
+use crate::request_tracker::LEADER_TIMEOUT_FACTOR;
 use chatroom_core::{Config, Times};
 use chatroom_machine::{Duration, VolumeId};
 

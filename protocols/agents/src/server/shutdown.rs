@@ -8,8 +8,8 @@
 use super::groups::Groups;
 use super::setup::TICK;
 use crate::event::Cx;
-use crate::gateway::Gateway;
 use crate::journal::{Journal, Owner};
+use crate::request_tracker::RequestTracker;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use chatroom_machine::{Duration, Instant};
@@ -68,7 +68,7 @@ impl Shutdown {
         &mut self,
         cx: &mut Cx<'_>,
         groups: &mut Groups,
-        gateway: &Gateway,
+        tracker: &RequestTracker,
         journal: &Journal,
         is_busy: bool,
     ) {
@@ -102,7 +102,7 @@ impl Shutdown {
         let is_saved =
             self.saving.is_empty() || self.saved_at.is_some_and(|end| end <= journal.durable);
         self.is_prolonged = !is_saved && cx.storing_time() < timeout || repairs_successor;
-        if is_saved && self.has_successors && !repairs_successor && !gateway.is_waiting() {
+        if is_saved && self.has_successors && !repairs_successor && !tracker.is_waiting() {
             cx.shut_down();
         } else {
             groups.timers.request_tick(cx.now());

@@ -212,9 +212,9 @@ impl Agents {
                 .into_iter()
                 .for_each(|owner| self.storage.journal.delete(owner));
         }
-        let replies = self.gateway.forget(&self.groups.directory.table.removed);
+        let replies = self.tracker.forget(&self.groups.directory.table.removed);
         self.clients().reply(cx, replies);
-        self.gateway.mark_replies_maybe_missed();
+        self.tracker.mark_replies_maybe_missed();
         self.reconcile_replicas(cx);
         if !self.groups.directory.open_chains.is_empty() {
             // Progress reports are valid for one table version only, so report again.
@@ -262,7 +262,7 @@ impl Agents {
             // The register is empty until the first version is committed.
             self.install(cx, &register.table);
         }
-        for (request, reply) in core::mem::take(&mut self.gateway.own) {
+        for (request, reply) in core::mem::take(&mut self.tracker.own) {
             self.versions
                 .handle_reply(&mut self.groups.disk, request, reply);
         }

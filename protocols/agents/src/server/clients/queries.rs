@@ -16,13 +16,13 @@ use super::Clients;
 use crate::agent::BucketAddress;
 use crate::envelope::{Content, Envelope};
 use crate::event::{AgentsEvent, Cx, Observed};
-use crate::gateway::reads::ReadKind;
-use crate::gateway::{Availability, LEADER_TIMEOUT_FACTOR};
 use crate::keys::GroupId;
 use crate::message::Endpoint;
 use crate::query::{Query, QueryId, QueryResult, ReadReply};
 use crate::reply::Reply;
 use crate::request::{Header, Request};
+use crate::request_tracker::reads::ReadKind;
+use crate::request_tracker::{Availability, LEADER_TIMEOUT_FACTOR};
 use crate::server::setup::TICK;
 use crate::trace;
 use crate::types::FRAMED;
@@ -60,7 +60,7 @@ impl Clients<'_> {
                 message: message.into(),
                 arrived: cx.now(),
             };
-            self.gateway.push_read(client, read, message.len());
+            self.tracker.push_read(client, read, message.len());
             self.throttle(cx);
         }
         bypasses
@@ -69,16 +69,16 @@ impl Clients<'_> {
     /// Begins a batch for each client whose reads can go ahead.
     pub(crate) fn start_reads(&mut self, cx: &mut Cx<'_>) {
         let version = Some(self.groups.directory.table.version);
-        if core::mem::replace(&mut self.gateway.readers.version, version) != version {
+        if core::mem::replace(&mut self.tracker.readers.version, version) != version {
             self.restart_watches();
         }
-        let readers = &mut self.gateway.readers;
+        let readers = &mut self.tracker.readers;
         readers.backpressured.retain(|client| {
             let is_backpressured = cx.is_backpressured(*client);
             readers.ready.extend((!is_backpressured).then_some(*client));
             is_backpressured
         });
-        while let Some(client) = self.gateway.readers.ready.pop_first() {
+        while let Some(client) = self.tracker.readers.ready.pop_first() {
             self.start_batch(cx, client);
         }
     }
@@ -86,17 +86,17 @@ impl Clients<'_> {
     fn start_batch(&mut self, cx: &mut Cx<'_>, client: Conn) {
         self.shorten_watch(client);
         let is_idle = self
-            .gateway
+            .tracker
             .reads(client)
             .is_some_and(|reads| reads.batch.is_none() && !reads.queue.is_empty());
-        if !is_idle || !self.gateway.may_read(client) {
+        if !is_idle || !self.tracker.may_read(client) {
             return;
         }
         if cx.is_backpressured(client) {
-            self.gateway.readers.backpressured.insert(client);
+            self.tracker.readers.backpressured.insert(client);
             return;
         }
-        match self.gateway.first_read(client) {
+        match self.tracker.first_read(client) {
             Some(ReadKind::Message { .. }) => self.start_messages(cx, client),
             Some(ReadKind::Watch { .. }) => self.start_watch(cx, client),
             Some(ReadKind::Scan(_)) => self.start_scan(cx, client),
@@ -112,7 +112,7 @@ impl Clients<'_> {
         let mut by_group = BTreeMap::<_, Vec<_>>::new();
         let mut awaited = VecDeque::new();
         let mut size = 0;
-        for read in &self.gateway.clients[&client].reads.queue {
+        for read in &self.tracker.clients[&client].reads.queue {
             if size < MAX_BATCH_BYTES
                 && let ReadKind::Message {
                     address, message, ..
@@ -134,7 +134,7 @@ impl Clients<'_> {
             return self.log_reads(cx, client);
         }
         let batch = self
-            .gateway
+            .tracker
             .begin_batch(client, awaited, self.batch_deadline(cx.now(), None));
         for (group, messages) in by_group {
             self.send_query(cx, group, batch, Query::Messages(messages));
@@ -164,7 +164,7 @@ impl Clients<'_> {
                         .steady
                         .contains(&self.groups.setup.id)
                     && !self
-                        .gateway
+                        .tracker
                         .relays
                         .contains(self.groups.directory.agent_of(group).id)
         })
@@ -217,7 +217,7 @@ impl Clients<'_> {
             self.cancel_batch(client);
             return;
         }
-        match self.gateway.first_read(client) {
+        match self.tracker.first_read(client) {
             Some(ReadKind::Message { .. }) => self.handle_replies(cx, client, group, result),
             Some(ReadKind::Watch { .. }) => self.handle_watch_result(cx, client, result),
             Some(ReadKind::Scan(_)) => self.handle_scan_result(cx, client, group, result),
@@ -235,7 +235,7 @@ impl Clients<'_> {
         result: QueryResult,
     ) {
         let Some(batch) = self
-            .gateway
+            .tracker
             .reads(client)
             .and_then(|reads| reads.batch.as_mut())
         else {
@@ -261,7 +261,7 @@ impl Clients<'_> {
             }
         }
         if batch.awaited.is_empty() {
-            self.gateway.end_batch(client);
+            self.tracker.end_batch(client);
         }
         for reply in in_order {
             self.answer_message(cx, client, reply);
@@ -274,7 +274,7 @@ impl Clients<'_> {
     fn answer_message(&mut self, cx: &mut Cx<'_>, client: Conn, reply: ReadReply) {
         let Some(ReadKind::Message {
             address, message, ..
-        }) = self.gateway.pop_read(client)
+        }) = self.tracker.pop_read(client)
         else {
             return;
         };
@@ -285,7 +285,7 @@ impl Clients<'_> {
             index,
             now,
         } = reply;
-        let (request, replies) = self.gateway.answer(client, text);
+        let (request, replies) = self.tracker.answer(client, text);
         if cx.observes()
             && let Some(agent) = self.groups.directory.agent(address.agent)
         {
@@ -296,7 +296,7 @@ impl Clients<'_> {
                 index,
                 now,
                 port: "".into(),
-                sender: self.gateway.sender(request),
+                sender: self.tracker.sender(request),
                 sent_in: 0,
                 message,
                 marks: Vec::new(),
@@ -313,16 +313,16 @@ impl Clients<'_> {
 
     /// Answers a client's first read, and ends its batch.
     fn finish_read(&mut self, cx: &mut Cx<'_>, client: Conn, reply: Reply) {
-        self.gateway.end_batch(client);
-        self.gateway.pop_read(client);
-        let replies = self.gateway.complete_read(client, reply);
+        self.tracker.end_batch(client);
+        self.tracker.pop_read(client);
+        let replies = self.tracker.complete_read(client, reply);
         self.reply(cx, replies);
     }
 
     /// Hands a client's open reads to the log, ahead of a request that must follow them.
     pub(crate) fn flush_reads(&mut self, cx: &mut Cx<'_>, client: Conn) {
         let Some(state) = self
-            .gateway
+            .tracker
             .clients
             .get(&client)
             .filter(|state| !state.reads.queue.is_empty())
@@ -331,19 +331,19 @@ impl Clients<'_> {
         };
         let style = state.pipeline.style;
         self.cancel_batch(client);
-        while let Some(read) = self.gateway.pop_read(client) {
+        while let Some(read) = self.tracker.pop_read(client) {
             self.log_read(cx, client, read);
         }
-        self.gateway.set_style(client, style);
+        self.tracker.set_style(client, style);
     }
 
     /// Hands the messages at the front of a client's reads to the log.
     fn log_reads(&mut self, cx: &mut Cx<'_>, client: Conn) {
-        self.gateway.end_batch(client);
+        self.tracker.end_batch(client);
         while matches!(
-            self.gateway.first_read(client),
+            self.tracker.first_read(client),
             Some(ReadKind::Message { .. } | ReadKind::Reply(_))
-        ) && let Some(read) = self.gateway.pop_read(client)
+        ) && let Some(read) = self.tracker.pop_read(client)
         {
             self.log_read(cx, client, read);
         }
@@ -372,7 +372,7 @@ impl Clients<'_> {
             ),
             ReadKind::Reply(reply) => reply,
         };
-        let replies = self.gateway.complete_read(client, reply);
+        let replies = self.tracker.complete_read(client, reply);
         self.reply(cx, replies);
     }
 
@@ -387,7 +387,7 @@ impl Clients<'_> {
         let Some(group) = self.groups.group_of(Endpoint::Agent(address)) else {
             return self.log_read(cx, client, ReadKind::Reply(removed()));
         };
-        if let Some(why) = self.gateway.overload(address.agent) {
+        if let Some(why) = self.tracker.overload(address.agent) {
             return self.log_read(
                 cx,
                 client,
@@ -401,10 +401,10 @@ impl Clients<'_> {
             address,
         );
         if self.groups.availability(self.peers, group) != Availability::Deciding {
-            self.gateway.backdate(address, arrived);
+            self.tracker.backdate(address, arrived);
         }
         if trace::observes(cx) {
-            let sender = self.gateway.sender(request);
+            let sender = self.tracker.sender(request);
             let agent = Arc::clone(&self.groups.directory.agent_of(group).name);
             trace::emit(
                 cx,
@@ -421,11 +421,11 @@ impl Clients<'_> {
     /// Repeats a client's watch or scan after a pause, or fails it if it has timed out.
     fn retry_read(&mut self, cx: &mut Cx<'_>, client: Conn) {
         self.cancel_batch(client);
-        let (now, Some(reads)) = (cx.now(), self.gateway.reads(client)) else {
+        let (now, Some(reads)) = (cx.now(), self.tracker.reads(client)) else {
             return;
         };
         let waited = now.since(*reads.failing_since.get_or_insert(now));
-        let agent = match self.gateway.first_read(client) {
+        let agent = match self.tracker.first_read(client) {
             Some(ReadKind::Watch { address, .. }) => address.agent,
             Some(ReadKind::Scan(scan)) => scan.agent,
             Some(ReadKind::Message { .. } | ReadKind::Reply(_)) | None => {
@@ -447,7 +447,7 @@ impl Clients<'_> {
             1
         };
         if waited < self.groups.setup.request_timeout().times(factor) {
-            self.gateway
+            self.tracker
                 .begin_batch(client, VecDeque::new(), now + TICK);
         } else {
             self.finish_read(
@@ -460,12 +460,12 @@ impl Clients<'_> {
 
     /// Gives up on the batches whose results are overdue, and ends the pauses before retries.
     pub(crate) fn expire_batches(&mut self, cx: &mut Cx<'_>) {
-        while let Some(&(deadline, client)) = self.gateway.readers.by_deadline.first()
+        while let Some(&(deadline, client)) = self.tracker.readers.by_deadline.first()
             && deadline <= cx.now()
         {
             if self.waits_behind_results(client) {
                 let deadline = self.batch_deadline(cx.now(), None);
-                self.gateway.extend_batch(client, deadline);
+                self.tracker.extend_batch(client, deadline);
             } else if self.cancel_batch(client) {
                 self.retry_read(cx, client);
             }
@@ -476,7 +476,7 @@ impl Clients<'_> {
     /// queries. The log would be no quicker, and would produce replies regardless of the clients'
     /// memory budget.
     fn waits_behind_results(&self, client: Conn) -> bool {
-        let batch = self.gateway.clients[&client].reads.batch.as_ref();
+        let batch = self.tracker.clients[&client].reads.batch.as_ref();
         batch
             .and_then(|batch| self.groups.directory.find_group(*batch.awaited.front()?))
             .and_then(|group| self.groups.replicas[group].as_ref())

@@ -35,9 +35,9 @@ impl Clients<'_> {
             && state.assignment.steady.contains(&self.groups.setup.id);
         let (answer, mut observed) =
             is_steady.then(|| state.peek(scope, address.bucket, message))??;
-        let (request, replies) = self.gateway.answer(client, answer);
+        let (request, replies) = self.tracker.answer(client, answer);
         if cx.observes() {
-            observed.sender = self.gateway.sender(request);
+            observed.sender = self.tracker.sender(request);
             observed.message = message.into();
             let agent = Arc::clone(&agent.name);
             cx.emit(AgentsEvent::Read {

@@ -26,7 +26,7 @@ impl Clients<'_> {
         {
             // The grid may adopt format 1 before the request arrives, and then forwards it to the
             // canonical bucket.
-            let is_next = self.gateway.set_barrier(client, request);
+            let is_next = self.tracker.set_barrier(client, request);
             self.throttle(cx);
             return is_next.then_some(BucketAddress {
                 bucket: buckets.verbatim,

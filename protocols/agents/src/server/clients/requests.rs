@@ -90,7 +90,7 @@ impl Clients<'_> {
         if in_session && is_read() {
             request.header = Header::None;
         }
-        self.gateway.set_style(
+        self.tracker.set_style(
             client,
             Style {
                 has_store_codes: is_store && !is_session_command(input),
@@ -140,8 +140,8 @@ impl Clients<'_> {
         }
         if request.header == Header::None
             && self.groups.directory.agents[agent].local_reads
-            && !self.gateway.owes(client)
-            && !self.gateway.relays.contains(address.agent)
+            && !self.tracker.owes(client)
+            && !self.tracker.relays.contains(address.agent)
             && self
                 .read_locally(cx, client, (agent, address), &request.message)
                 .is_some()
@@ -153,7 +153,7 @@ impl Clients<'_> {
         {
             return Ok(());
         }
-        if let Some(why) = self.gateway.overload(address.agent) {
+        if let Some(why) = self.tracker.overload(address.agent) {
             return Err((ErrorCode::Unavailable, why));
         }
         let issuer = BucketAddress {
@@ -171,7 +171,7 @@ impl Clients<'_> {
                 b"",
             );
             let verification = self.submit_request(cx, Some(client), &verify, issuer);
-            self.gateway
+            self.tracker
                 .await_verification(client, verification, request);
             self.throttle(cx);
             return Ok(());
@@ -180,14 +180,14 @@ impl Clients<'_> {
         if trace::observes(cx) && request.has_message() {
             let asked = AgentsEvent::Asked {
                 client,
-                sender: self.gateway.sender(number),
+                sender: self.tracker.sender(number),
                 agent: Arc::clone(&self.groups.directory.agents[agent].name),
                 message: request.message.into(),
             };
             trace::emit(cx, asked);
             if let Header::Once(id) = request.header {
                 let event = AgentsEvent::InSession {
-                    sender: self.gateway.sender(number),
+                    sender: self.tracker.sender(number),
                     session: id.session,
                     number: id.number,
                 };
@@ -243,7 +243,7 @@ impl Clients<'_> {
             return self.groups.why_parked(group).map_or(Ok(address), stopped);
         };
         if replica.has_diverged(self.groups.directory.group(group))
-            && self.gateway.relays.contains(address.agent)
+            && self.tracker.relays.contains(address.agent)
         {
             Ok(address)
         } else if let Some(reason) = replica.stopped() {
@@ -275,6 +275,6 @@ impl Clients<'_> {
         let group = self.groups.group_of(Endpoint::Agent(issuer));
         let replica = group.and_then(|group| self.groups.replicas[group].as_ref());
         replica.is_some_and(|replica| replica.state.sessions.issued.contains(&session))
-            || self.gateway.has_verified(issuer.agent, session)
+            || self.tracker.has_verified(issuer.agent, session)
     }
 }

@@ -3,8 +3,8 @@
 use super::Clients;
 use crate::directory::Directory;
 use crate::event::{AgentsEvent, Cx};
-use crate::gateway::Availability;
 use crate::message::Endpoint;
+use crate::request_tracker::Availability;
 use crate::server::setup::TICK;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
@@ -30,11 +30,11 @@ impl Clients<'_> {
     /// Retransmits overdue requests, and fails those that have timed out. Returns the agents that
     /// have left a request unanswered.
     pub(crate) fn tick_requests(&mut self, cx: &mut Cx<'_>) -> BTreeSet<u64> {
-        self.gateway.relays.expire(cx.now());
+        self.tracker.relays.expire(cx.now());
         let mut envelopes = Vec::new();
         let mut resharding = BTreeMap::new();
         let timeout = self.groups.setup.request_timeout();
-        for address in self.gateway.addresses() {
+        for address in self.tracker.addresses() {
             // A key bucket that moves may be with any group of its agent, and needs the one that
             // takes it.
             let others = *resharding.entry(address.agent).or_insert_with(|| {
@@ -49,7 +49,7 @@ impl Clients<'_> {
             });
             let availability = others.map_or(own, |others| own.max(others));
             let replies =
-                self.gateway
+                self.tracker
                     .tick(cx.now(), address, availability, timeout, &mut envelopes);
             self.reply(cx, replies);
         }
@@ -61,7 +61,7 @@ impl Clients<'_> {
             + cx.storing_time().times(DEFERRED_SYNCS);
         let ticks = timeout.as_micros() / TICK.as_micros();
         let (replies, agents) = self
-            .gateway
+            .tracker
             .tick_deferred(ticks, |client| cx.is_backpressured(client));
         self.reply(cx, replies);
         agents

@@ -7,11 +7,11 @@
 
 use crate::agent::BucketAddress;
 use crate::event::Cx;
-use crate::gateway::reads::{ReadKind, ShardedScan};
 use crate::keys::{BUCKETS, GroupId};
 use crate::message::Endpoint;
 use crate::query::{Query, QueryResult};
 use crate::reply::Reply;
+use crate::request_tracker::reads::{ReadKind, ShardedScan};
 use crate::server::clients::Clients;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -37,7 +37,7 @@ impl Clients<'_> {
                 page: ScanPage::default(),
                 missing: (0..BUCKETS).collect(),
             };
-            self.gateway
+            self.tracker
                 .push_read(client, ReadKind::Scan(scan.into()), message.len());
             self.throttle(cx);
             return true;
@@ -46,7 +46,7 @@ impl Clients<'_> {
     }
 
     pub(super) fn start_scan(&mut self, cx: &mut Cx<'_>, client: Conn) {
-        let reads = &self.gateway.clients[&client].reads;
+        let reads = &self.tracker.clients[&client].reads;
         let ReadKind::Scan(state) = &reads.queue[0].kind else {
             return;
         };
@@ -69,7 +69,7 @@ impl Clients<'_> {
             .collect();
         let scan = state.scan.clone();
         let deadline = self.batch_deadline(cx.now(), reads.failing_since);
-        let batch = self.gateway.begin_batch(client, awaited, deadline);
+        let batch = self.tracker.begin_batch(client, awaited, deadline);
         for (group, buckets) in by_group {
             self.send_query(
                 cx,
@@ -90,7 +90,7 @@ impl Clients<'_> {
         group: GroupId,
         result: QueryResult,
     ) {
-        let Some(reads) = self.gateway.reads(client) else {
+        let Some(reads) = self.tracker.reads(client) else {
             return;
         };
         let (ReadKind::Scan(state), Some(batch)) = (&mut reads.queue[0].kind, &mut reads.batch)

@@ -4,10 +4,10 @@
 
 use crate::agent::BucketAddress;
 use crate::event::Cx;
-use crate::gateway::reads::ReadKind;
 use crate::message::Endpoint;
 use crate::query::{Query, QueryResult};
 use crate::reply::Reply;
+use crate::request_tracker::reads::ReadKind;
 use crate::server::clients::Clients;
 use crate::types::unframe;
 use alloc::format;
@@ -65,14 +65,14 @@ impl Clients<'_> {
             deadline: cx.now() + wait,
             subscription,
         };
-        self.gateway.push_read(client, read, message.len());
+        self.tracker.push_read(client, read, message.len());
         self.throttle(cx);
         true
     }
 
     pub(super) fn start_watch(&mut self, cx: &mut Cx<'_>, client: Conn) {
         let now = cx.now();
-        let reads = &self.gateway.clients[&client].reads;
+        let reads = &self.tracker.clients[&client].reads;
         let ReadKind::Watch {
             address,
             watch,
@@ -100,7 +100,7 @@ impl Clients<'_> {
             is_framed: cx.is_framed(client),
         };
         let deadline = self.batch_deadline(now, reads.failing_since) + wait;
-        let batch = self.gateway.begin_batch(
+        let batch = self.tracker.begin_batch(
             client,
             [self.groups.directory.group(group).id].into(),
             deadline,
@@ -114,7 +114,7 @@ impl Clients<'_> {
         client: Conn,
         result: QueryResult,
     ) {
-        let Some(reads) = self.gateway.reads(client) else {
+        let Some(reads) = self.tracker.reads(client) else {
             return;
         };
         match (result, &mut reads.queue[0].kind) {
@@ -136,7 +136,7 @@ impl Clients<'_> {
                     self.answer_watch(cx, client, format!("changes {revision} 0").into());
                 } else {
                     reads.failing_since = None;
-                    self.gateway.end_batch(client);
+                    self.tracker.end_batch(client);
                     self.report_progress(cx, client, revision);
                 }
             }
@@ -151,7 +151,7 @@ impl Clients<'_> {
             watch,
             subscription,
             ..
-        }) = self.gateway.first_read(client)
+        }) = self.tracker.first_read(client)
         else {
             return;
         };
@@ -164,7 +164,7 @@ impl Clients<'_> {
             && !cx.is_backpressured(client)
         {
             let page = Reply::text(format!("changes {revision} 0"));
-            let replies = self.gateway.complete_read(client, page);
+            let replies = self.tracker.complete_read(client, page);
             self.reply(cx, replies);
         }
     }
@@ -172,7 +172,7 @@ impl Clients<'_> {
     /// Answers a client's watch. A subscription then waits for the next changes, unless its reply
     /// was an error, or its client has sent more or closed its side.
     fn answer_watch(&mut self, cx: &mut Cx<'_>, client: Conn, page: Vec<u8>) {
-        let Some(reads) = self.gateway.reads(client) else {
+        let Some(reads) = self.tracker.reads(client) else {
             return;
         };
         let is_last = reads.is_finished || reads.queue.len() > 1;
@@ -188,8 +188,8 @@ impl Clients<'_> {
             *arrived = cx.now();
             *deadline = cx.now() + subscription.wait();
             reads.failing_since = None;
-            self.gateway.end_batch(client);
-            let replies = self.gateway.complete_read(client, Reply::text(page));
+            self.tracker.end_batch(client);
+            let replies = self.tracker.complete_read(client, Reply::text(page));
             self.reply(cx, replies);
             if is_last {
                 self.finish_read(cx, client, ended());
@@ -202,11 +202,11 @@ impl Clients<'_> {
     /// Ends a client's batch, and withdraws its watch from the local replica. Returns whether
     /// results were outstanding.
     pub(crate) fn cancel_batch(&mut self, client: Conn) -> bool {
-        let Some(batch) = self.gateway.end_batch(client) else {
+        let Some(batch) = self.tracker.end_batch(client) else {
             return false;
         };
         let id = self.query_id(batch.number);
-        if let Some(ReadKind::Watch { watch, address, .. }) = self.gateway.first_read(client)
+        if let Some(ReadKind::Watch { watch, address, .. }) = self.tracker.first_read(client)
             && let Some(group) = self.groups.directory.home_of(*address)
             && let Some(replica) = &mut self.groups.replicas[group]
             && let Some(revision) = replica.queries.cancel_watch(id)
@@ -219,11 +219,11 @@ impl Clients<'_> {
     /// Cuts a watch's wait down to `DEFAULT_WAIT` if the watch holds up later requests, or its
     /// client has probably exited.
     pub(super) fn shorten_watch(&mut self, client: Conn) {
-        if let Some(reads) = self.gateway.reads(client)
+        if let Some(reads) = self.tracker.reads(client)
             && (reads.is_finished || reads.queue.len() > 1)
             && let Some(ReadKind::Watch {
                 arrived, deadline, ..
-            }) = self.gateway.first_read(client)
+            }) = self.tracker.first_read(client)
             && *deadline > *arrived + DEFAULT_WAIT
         {
             *deadline = *arrived + DEFAULT_WAIT;
@@ -234,14 +234,14 @@ impl Clients<'_> {
     /// Sends all watches again, since the replicas at which they wait may be gone.
     pub(super) fn restart_watches(&mut self) {
         for client in self
-            .gateway
+            .tracker
             .readers
             .by_batch
             .values()
             .copied()
             .collect::<Vec<_>>()
         {
-            if let Some(ReadKind::Watch { .. }) = self.gateway.first_read(client) {
+            if let Some(ReadKind::Watch { .. }) = self.tracker.first_read(client) {
                 self.cancel_batch(client);
             }
         }

@@ -5,7 +5,7 @@
 //! The server sends reads to replicas in *batches*, one at a time for each client. A batch has one
 //! query for each replica group that holds some of the key buckets to be read.
 
-use super::{Gateway, MAX_IN_FLIGHT, Replies};
+use super::{MAX_IN_FLIGHT, Replies, RequestTracker};
 use crate::agent::BucketAddress;
 use crate::keys::GroupId;
 use crate::query::ReadReply;
@@ -42,7 +42,7 @@ impl Readers {
 
 #[derive(Debug, Default)]
 pub(crate) struct Reads {
-    /// Bounded by [`Gateway::has_room_for_reads`].
+    /// Bounded by [`RequestTracker::has_room_for_reads`].
     pub(crate) queue: VecDeque<Read>,
     /// The total size in bytes of the requests in `queue`.
     size: usize,
@@ -101,7 +101,7 @@ pub(crate) struct Batch {
     pub(crate) replies: Vec<(GroupId, Option<vec::IntoIter<ReadReply>>)>,
 }
 
-impl Gateway {
+impl RequestTracker {
     pub(crate) fn reads(&mut self, conn: Conn) -> Option<&mut Reads> {
         Some(&mut self.clients.get_mut(&conn)?.reads)
     }

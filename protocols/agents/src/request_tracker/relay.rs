@@ -2,7 +2,7 @@
 //! replies from its own replica, but a replica that has *diverged*, by computing other results than
 //! its leader, can't supply them. The leader then *relays* its own replies.
 
-use super::Gateway;
+use super::RequestTracker;
 use alloc::collections::BTreeMap;
 use chatroom_machine::{Duration, Instant};
 
@@ -38,7 +38,7 @@ impl Relays {
     }
 }
 
-impl Gateway {
+impl RequestTracker {
     /// Starts or extends relaying for an agent. Called repeatedly while its local replica is
     /// diverged.
     pub(crate) fn relay(&mut self, now: Instant, agent: u64) {

@@ -8,7 +8,7 @@
 //! id was ever issued. So a request with an id that is new to this server waits until the issuing
 //! bucket has verified the id.
 
-use super::Gateway;
+use super::RequestTracker;
 use crate::reply::Reply;
 use crate::request::Request;
 use crate::state::issued_ids;
@@ -39,7 +39,7 @@ impl Barrier {
     }
 }
 
-impl Gateway {
+impl RequestTracker {
     /// Keeps a client's later requests from overtaking this one. Returns whether it may be
     /// submitted now. Otherwise [`lift_barrier`](Self::lift_barrier) returns it.
     pub(crate) fn set_barrier(&mut self, conn: Conn, request: &Request<'_>) -> bool {
