@@ -1,29 +1,38 @@
 //! Recognizes the built-in agent types, for which servers do more than the trait `Agent` asks.
 
-use crate::agent_type::AgentType;
-use crate::entities::Entities;
+use crate::agent_type::{AgentType, AnyAgent};
+use crate::entities::{Entities, EntityExtension};
+use crate::extension::{BucketExtension, Extension, Policy};
 use crate::types::{Locks, Store, unframe};
+use core::any::Any;
+
+impl dyn AnyAgent {
+    pub(crate) fn extension(&self) -> Option<&impl BucketExtension> {
+        (self as &dyn Any).downcast_ref::<Entities>()
+    }
+}
 
 impl AgentType {
     pub(crate) fn is_store(&self) -> bool {
         self.is::<Store>()
     }
 
-    pub(crate) fn is_entity(&self) -> bool {
-        self.is::<Entities>()
+    pub(crate) fn extension(&self) -> Option<&impl Extension> {
+        self.is::<Entities>().then_some(&EntityExtension)
+    }
+
+    pub(crate) fn policy(&self) -> Policy {
+        self.extension().map(Extension::policy).unwrap_or_default()
     }
 
     pub(crate) fn has_quota(&self) -> bool {
-        self.is_store() || self.is_entity()
+        self.is_store() || self.extension().is_some()
     }
 
-    /// Returns the name of the route in an [`Output::Send`](crate::Output::Send) of this type. An entity appends a tab
-    /// and its callback, which come back as the port of the reply.
+    /// Returns the name of the route in an [`Output::Send`](crate::Output::Send) of this type.
     pub(crate) fn route_name<'a>(&self, route: &'a str) -> &'a str {
-        match route.split_once('\t') {
-            Some((name, _)) if self.is_entity() => name,
-            Some(_) | None => route,
-        }
+        self.extension()
+            .map_or(route, |extension| extension.route_name(route))
     }
 
     /// Returns whether the reply to a message is known to be a few words, whatever the state is.

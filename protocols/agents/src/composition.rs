@@ -4,8 +4,8 @@
 //! the configuration connects to the agents that receive its messages.
 
 use crate::agent_type::AgentType;
-use crate::entities::{EXPECTED_RETENTION, RETENTION, parse_retention};
-use crate::keys::{BUCKETS, ENTITY_BUCKETS};
+use crate::extension::Extension;
+use crate::keys::BUCKETS;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -207,14 +207,14 @@ impl Composition {
         }
     }
 
-    /// Gives each entity type a route to every entity type, under the receiver's name, unless it
-    /// has a route with that name already.
-    pub(crate) fn with_entity_routes(mut self) -> Self {
-        let entities = self
-            .agents
-            .iter()
-            .filter(|agent| self.kind(&agent.kind).is_some_and(AgentType::is_entity));
-        let names: BTreeSet<_> = entities.map(|agent| agent.name.clone()).collect();
+    /// Connects all agents whose types ask for implicit routes. Each route has the receiver's name, and
+    /// does not replace a configured route of that name.
+    pub(crate) fn with_implicit_routes(mut self) -> Self {
+        let connected = self.agents.iter().filter(|agent| {
+            self.kind(&agent.kind)
+                .is_some_and(|kind| kind.policy().has_implicit_routes)
+        });
+        let names: BTreeSet<_> = connected.map(|agent| agent.name.clone()).collect();
         for agent in self
             .agents
             .iter_mut()
@@ -310,18 +310,16 @@ impl Composition {
             let value = format!("{value:?}");
             check.name(setting, value, name, "attribute", &attributes);
         }
-        // The other attributes of the built-in types with a quota are sizes.
+        // The attributes of a type with a quota are sizes, unless its extension says otherwise.
         for name in kind.attributes.iter().filter(|_| kind.has_quota()) {
             let Some(value) = agent.attributes.get(*name) else {
                 continue;
             };
-            let (is_valid, expected) = match *name {
-                RETENTION => (parse_retention(value).is_some(), EXPECTED_RETENTION),
-                _ => (
-                    parse_size(value).is_some_and(|bytes| bytes > 0),
-                    EXPECTED_SIZE,
-                ),
-            };
+            let checked = kind
+                .extension()
+                .and_then(|extension| extension.check_attribute(name, value));
+            let is_size = || parse_size(value).is_some_and(|bytes| bytes > 0);
+            let (is_valid, expected) = checked.unwrap_or_else(|| (is_size(), EXPECTED_SIZE));
             if !is_valid {
                 check.add(
                     format!("attrs.{name}"),
@@ -373,18 +371,18 @@ impl Composition {
                 );
                 check.add("shards", shards, problem);
             }
-            Some(shards) if kind.is_entity() && shards > ENTITY_BUCKETS.into() => {
-                check.add(
-                    "shards",
-                    shards,
-                    format!("expected 1 to {ENTITY_BUCKETS} for an entity type"),
-                );
+            Some(shards) => {
+                if let Some(extension) = kind.extension()
+                    && let Err(problem) = extension.check_shards(shards)
+                {
+                    check.add("shards", shards, problem);
+                }
             }
             None if !agent.without.is_empty() => {
                 let problem = "only an agent with shards does without messages".into();
                 check.add("without", shown(&agent.without), problem);
             }
-            Some(_) | None => {}
+            None => {}
         }
         if agent.local_reads
             && !kind

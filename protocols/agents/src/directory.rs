@@ -7,8 +7,9 @@
 
 use crate::agent::{BucketAddress, Key};
 use crate::agent_type::AgentType;
+use crate::extension::Extension;
 use crate::format::Format;
-use crate::keys::{GroupId, bucket_of, entity_bucket_of};
+use crate::keys::{GroupId, bucket_of};
 use crate::settings::{Settings, Target};
 use crate::table::{Group, Register, TABLE, Table, TableEntry};
 use crate::types::{Respelled, Store, unframe};
@@ -155,12 +156,6 @@ impl Directory {
         self.by_name.get(name).copied()
     }
 
-    /// Returns the agent with the given name, if it is an entity type.
-    pub(crate) fn find_entity(&self, name: &str) -> Option<usize> {
-        self.find(name)
-            .filter(|agent| self.agents[*agent].kind.is_entity())
-    }
-
     /// Returns the names of the agents that clients can reach.
     pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
         let names = self.agents.iter().map(|agent| &*agent.name);
@@ -294,8 +289,10 @@ fn bucket(kind: &AgentType, name: &str, format: Format, message: &[u8]) -> Optio
         return Some(buckets.canonical);
     }
     match kind.call(name, "key", || (kind.key)(message))? {
-        Key::One(key) if kind.is_entity() => Some(entity_bucket_of(key)),
-        Key::One(key) => Some(bucket_of(key)),
+        Key::One(key) => Some(match kind.extension() {
+            Some(extension) => extension.bucket_of(key),
+            None => bucket_of(key),
+        }),
         Key::All => None,
     }
 }

@@ -14,6 +14,7 @@
 
 mod background_tasks;
 mod batches;
+pub(crate) mod buckets;
 mod chores;
 mod collation;
 mod dated;
@@ -24,7 +25,7 @@ pub mod driver;
 mod effects;
 mod erase;
 mod events;
-mod findings;
+mod extension;
 mod fingerprint;
 #[cfg(any(feature = "_simulation", not(feature = "_server-only")))]
 mod flawed;
@@ -57,13 +58,12 @@ pub(crate) mod traces;
 mod upgrades;
 mod versions;
 
-pub(crate) use findings::Findings;
+pub(crate) use extension::EntityExtension;
 #[cfg(any(feature = "_simulation", not(feature = "_server-only")))]
 pub use flawed::ENTITY_BUGS;
-pub(crate) use idempotency::{EXPECTED_RETENTION, RETENTION, parse_retention};
 pub(crate) use indexes::Definition;
 pub(crate) use inspect::list_prefix;
-pub(crate) use search::{search, still_building};
+pub(crate) use search::still_building;
 pub(crate) use sizes::OVERHEAD;
 pub(crate) use timers::MAX_DUE;
 
@@ -80,6 +80,7 @@ use chatroom_entity_protocol::job_messages::JobRequest;
 use chatroom_entity_protocol::{
     AgentCall, Code, Command, Failure, Operation, Outcome, Report, Syntax, Wakeup, reply,
 };
+use idempotency::RETENTION;
 use injected_bugs::Bug;
 use mailbox::AttemptFailure;
 use records::Records;
@@ -124,11 +125,6 @@ impl Entities {
     /// Returns how many bytes count against the shard's quota.
     pub(crate) const fn used(&self) -> usize {
         self.records.used()
-    }
-
-    /// Returns whether a delay that the application has chosen is running.
-    pub(crate) const fn has_delays(&self) -> bool {
-        self.records.has_delays()
     }
 
     const fn next_number(&mut self) -> u64 {

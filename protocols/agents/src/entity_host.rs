@@ -120,6 +120,9 @@ pub(crate) struct UnknownType {
 }
 
 impl EntityHost {
+    /// The line with which a client asks to be served by the host.
+    pub(crate) const GREETING: &str = chatroom_entity_protocol::GREETING;
+
     /// Takes over a connection that has sent the greeting of entities.
     pub(crate) fn connect(&mut self, client: Conn) {
         self.connections.add(client);

@@ -82,7 +82,7 @@ impl Inspector {
     #[must_use]
     pub fn new(composition: &Composition, sizes: &[u32]) -> Self {
         let mut inspector = Self::default();
-        let composition = composition.clone().with_entity_routes();
+        let composition = composition.clone().with_implicit_routes();
         for &servers in sizes {
             inspector.add_table(&Table::of(&composition, servers));
         }

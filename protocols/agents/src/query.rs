@@ -4,7 +4,7 @@
 //! state that the group holds. A *store* is an agent of the key-value type.
 
 use crate::codec::{Read, Write};
-use crate::entities::Findings;
+use crate::extension::findings::Findings;
 use crate::keys::GroupId;
 use alloc::string::String;
 use alloc::vec::Vec;

@@ -297,7 +297,7 @@ impl Reference {
         }
         // This can't fail: validation has already rejected unknown types.
         let table = Arc::new(Table::of(
-            &composition.clone().with_entity_routes(),
+            &composition.clone().with_implicit_routes(),
             servers,
         ));
         let directory = Directory::new(table, &composition.types).unwrap_or_default();
@@ -514,8 +514,10 @@ impl Reference {
             return;
         };
         let directory = self.directory_of(server);
-        // Replies of entities carry a tag, and have no order.
-        let is_ordered = directory.find_entity(agent).is_none();
+        // In an extension's protocol, replies carry a tag and have no order.
+        let is_ordered = directory
+            .find(agent)
+            .is_none_or(|index| directory.agents[index].kind.extension().is_none());
         let agent = directory.find(agent).and_then(|index| {
             Some((
                 Arc::clone(&directory.agents[index].name),

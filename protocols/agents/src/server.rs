@@ -77,7 +77,6 @@ use balance::Balancer;
 use chatroom_core::{
     CloseReason, Config, Limits, NamedGauge, Protocol, ProtocolGauge, Receipt, Refusal, ServiceList,
 };
-use chatroom_entity_protocol::GREETING;
 use chatroom_machine::{Conn, Instant, Role, Volume, VolumeId, VolumeKind};
 use clients::{AnswerWarnings, Clients};
 use denials::Denials;
@@ -267,7 +266,7 @@ impl Protocol for Agents {
         }
         if let Some(order) = line.strip_prefix("@grid ").filter(|_| {
             line != COUNT_LINES
-                && line != GREETING
+                && line != EntityHost::GREETING
                 && !is_session_command(line.as_bytes())
                 && !is_backup_command(line.as_bytes())
         }) {

@@ -11,9 +11,9 @@ mod backlog;
 mod bucket;
 mod effects;
 mod encoding;
-mod entities;
 mod expiry;
 mod export;
+mod extension;
 mod garbage;
 mod mailbox;
 mod marks;
@@ -324,7 +324,7 @@ impl State {
                     if assignment.version >= self.assignment.version {
                         let before = Arc::clone(&self.settings);
                         self.set(scope, settings)?;
-                        self.notify_entities(&before);
+                        self.notify_extension(&before);
                         self.open_batch(scope, effects);
                         self.assignment = assignment;
                         self.assigned_at = slot;

@@ -5,13 +5,13 @@
 //! All are kept while the shard is less than half full. From then on, a bucket that has more than
 //! its share evicts about as many bytes as it adds.
 
+use super::buckets::ENTITY_BUCKETS;
 use super::mailbox::{Call, Caller, MAX_KEPT_REASON};
 use super::records::{Counter, Kind, number_of, text};
 use super::request_record::{History, PendingRequest};
 use super::{Bug, Entities};
 use crate::agent::Turn;
 use crate::codec::{Read, Write};
-use crate::keys::ENTITY_BUCKETS;
 use crate::types::Store;
 use alloc::format;
 use alloc::string::String;

@@ -9,6 +9,7 @@ use super::records::{Kind, owner_of, text};
 use super::{Bug, Entities, json};
 use crate::agent::Turn;
 use crate::codec::{Read, Write};
+use crate::extension::findings::{read_description, write_description};
 use crate::keys::{hash, mix};
 use crate::types::Store;
 use alloc::format;
@@ -137,16 +138,6 @@ impl Definition {
             value,
         }
     }
-}
-
-pub(super) fn write_description(out: &mut Vec<u8>, description: &Description) {
-    out.bytes(description.field.as_bytes());
-    out.number(description.version);
-    out.bytes(description.kind.as_bytes());
-}
-
-pub(super) fn read_description(from: &mut &[u8]) -> Option<Description> {
-    Some(Description::new(from.text()?, from.number()?, from.text()?))
 }
 
 #[derive(PartialEq, Eq)]

@@ -5,6 +5,7 @@
 //! the server that runs a handler checks the result before it logs it. The calls themselves, and
 //! the results that are kept for their retries, come out of a bounded *reserve*.
 
+use super::buckets::ENTITY_BUCKETS;
 use super::mailbox::{AttemptFailure, Call, Caller};
 use super::ports::{OnReply, Port};
 use super::records::{Counter, Kind, number_of};
@@ -12,7 +13,6 @@ use super::sizes::{OVERHEAD, size_of_call, size_of_text};
 use super::{Bug, Entities};
 use crate::agent::Turn;
 use crate::bounds::Backpressure;
-use crate::keys::ENTITY_BUCKETS;
 use crate::types::Store;
 use alloc::format;
 use alloc::string::String;

@@ -17,12 +17,12 @@ pub use view::SavedEntity;
 pub use work::{Ask, Call, Callback, Deferred, DelayedSend, Due, Job, Timer, Waiter, Work};
 
 use super::Entities;
+use super::buckets::entity_bucket_of;
 use super::records::{Kind, owner_of, text};
 use crate::agent::BucketAddress;
 use crate::backup_format::Manifest;
 use crate::epoch::millis_of_id;
 use crate::format::Format;
-use crate::keys::entity_bucket_of;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;

@@ -11,10 +11,10 @@
 //! A walk that runs out of work ends its [page](Page) where it is, so the next one skips nothing.
 
 use super::collation::{NULL, expected, sort_key};
-use super::findings::{Findings, Page, Row, compare};
 use super::indexes::{Definition, MAX_SORT_KEY, lack_of_room, read_entry, shortened, work_for};
 use super::records::{Kind, owner_of};
 use super::{Bug, Entities};
+use crate::extension::findings::{Findings, Page, Row, compare};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::vec::Vec;

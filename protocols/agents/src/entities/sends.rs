@@ -119,21 +119,7 @@ impl Entities {
         }
     }
 
-    /// Returns the routes on which callbacks wait.
-    pub(crate) fn awaited_routes(&self) -> impl Iterator<Item = &str> {
-        self.records
-            .first_of_each(Kind::Awaited as u8, &[])
-            .map(|first| owner_of(first.key))
-    }
-
-    /// Returns the payload of a timer that fails the callbacks which now wait on `route`, because
-    /// no reply will come.
-    pub(crate) fn abandoning_timer(&self, route: &str, cause: &str) -> Vec<u8> {
-        let last = self.last_number;
-        Wakeup::Abandon { route, last, cause }.to_string().into()
-    }
-
-    /// Handles an [abandoning timer](Self::abandoning_timer).
+    /// Handles an [abandoning timer](crate::extension::BucketExtension::abandoning_timer).
     pub(super) fn abandon_route(
         &mut self,
         turn: &mut Turn<'_>,

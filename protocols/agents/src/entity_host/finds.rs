@@ -4,7 +4,8 @@
 //! ties it to one order, in which alone the position has a meaning. It is no secret, since any
 //! position is safe to search from.
 
-use crate::entities::{Findings, still_building};
+use crate::entities::still_building;
+use crate::extension::findings::Findings;
 use crate::keys::{hash, mix};
 use crate::query::Query;
 use alloc::collections::BTreeSet;

@@ -12,7 +12,7 @@ pub(crate) fn gauges(
 ) -> impl Iterator<Item = NamedGauge> {
     let gauge = |name, help, count: fn(&Entities) -> usize| {
         let groups =
-            (0..replicas.len()).filter(|group| directory.agent_of(*group).kind.is_entity());
+            (0..replicas.len()).filter(|group| directory.agent_of(*group).kind.is::<Entities>());
         let values = groups.filter_map(|group| {
             let state = &replicas[group].as_ref()?.state;
             let buckets = state.buckets.keys().filter_map(|id| state.entities(*id));

@@ -10,7 +10,7 @@ use super::declarations::Declarations;
 use super::executors::Executors;
 use super::server::Server;
 use crate::agent::BucketAddress;
-use crate::keys::entity_buckets;
+use crate::entities::buckets::entity_buckets;
 use alloc::collections::BTreeSet;
 
 /// Returns the types in which a state below the declared version awaits its upgrade.

@@ -119,7 +119,10 @@ impl Queries {
         };
         if let Some(shard) = server.local_shard(address)
             && shard.entities.injects_stale_queries()
-            && let Some(observation) = shard.state.sight(address.bucket, &open.call.command, 0)
+            && let Some(observation) =
+                shard
+                    .state
+                    .sight(&shard.agent.kind, address.bucket, &open.call.command, 0)
         {
             self.table.insert(open, Awaits::Observation);
             self.table.observe(batch, observation);

@@ -116,3 +116,17 @@ impl Shard<'_> {
             && pressure < Some(Backpressure::Clients)
     }
 }
+
+impl Directory {
+    /// Returns the agent with the given name, if it is an entity type.
+    pub(super) fn find_entity(&self, name: &str) -> Option<usize> {
+        self.find(name)
+            .filter(|agent| self.agents[*agent].kind.is::<Entities>())
+    }
+}
+
+impl State {
+    pub(super) fn entities(&self, bucket: u16) -> Option<&Entities> {
+        self.buckets.get(&bucket)?.agent_as()
+    }
+}

@@ -1,17 +1,17 @@
-//! Lets the calls of a busy entity share the sync of its next result.
+//! Lets the calls to a busy key share the sync of its next result.
 //!
 //! A call that can't run yet gains nothing from being logged at once, and the running call's result
 //! would wait behind its sync. So while a leader has only such calls to propose, they *linger* in its
 //! queue. They keep their order, and nobody has been told that they are accepted.
 
+use crate::extension::BucketExtension;
 use crate::message::Entry;
 use crate::state::State;
 use alloc::string::String;
 use alloc::vec::Vec;
-use chatroom_entity_protocol::Command;
 use chatroom_machine::{Duration, Instant};
 
-/// How long calls linger at most, since their entity's worker may be slow or absent.
+/// How long calls linger at most, since their key's worker may be slow or absent.
 const MAX_LINGER: Duration = Duration::from_millis(10);
 /// How many calls linger at most. So many are worth a sync of their own.
 const MAX_CALLS: usize = 64;
@@ -41,16 +41,12 @@ impl Linger {
         let Entry::Message(mut message) = Entry::read(&mut entry)? else {
             return None;
         };
-        let entities = state.entities(message.bucket)?;
+        let extension = state.extension(message.bucket)?;
         loop {
-            let key = str::from_utf8(Command::routing_key(message.body)).ok()?;
-            let may_linger = self.calls.len() < MAX_CALLS
-                && entities.mailbox_len(key) >= MIN_AHEAD
-                && Command::parse(message.body, state.format.into())
-                    .is_ok_and(|command| command.call().is_some());
-            if !may_linger {
+            if self.calls.len() >= MAX_CALLS {
                 return None;
             }
+            let key = extension.queues_behind(state.format, message.body, MIN_AHEAD)?;
             self.calls.push((message.bucket, key.into()));
             if message.advance().is_none() {
                 return Some(self);
@@ -61,8 +57,8 @@ impl Linger {
     /// Returns whether one of the calls has no result left to wait for.
     pub(super) fn is_over(&self, state: &State) -> bool {
         self.calls.iter().any(|(bucket, key)| {
-            let entities = state.entities(*bucket);
-            entities.is_none_or(|entities| entities.is_idle(key))
+            let extension = state.extension(*bucket);
+            extension.is_none_or(|extension| !extension.is_busy(key))
         })
     }
 }

@@ -22,7 +22,7 @@ pub(super) fn new_epoch(env: &ReplicaEnv<'_>) -> u64 {
         tagged(mix(unique, uptime))
     };
     if env.format.has_successor_epochs()
-        && env.scope.agent.kind.is_entity()
+        && env.scope.agent.kind.policy().numbers_events_by_epoch
         && may_replace_state(env)
     {
         succeeding(epoch)

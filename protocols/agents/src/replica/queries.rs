@@ -179,7 +179,10 @@ impl Replica {
     /// Entities' queries see the leader's clock, of which a crash loses what is not in the log. So
     /// that what has expired stays so, the log follows the clock while queries come.
     pub(super) fn log_time_for_queries(&mut self, env: ReplicaEnv<'_>) {
-        if env.format.has_query_clock() && self.leads() && env.scope.agent.kind.is_entity() {
+        if env.format.has_query_clock()
+            && self.leads()
+            && env.scope.agent.kind.policy().queries_read_clock
+        {
             self.proposals.refresh_time(env.now);
         }
     }
@@ -372,7 +375,9 @@ impl Replica {
                 } else {
                     0
                 };
-                let observation = self.state.sight(bucket, &command, leader_time);
+                let observation =
+                    self.state
+                        .sight(&env.scope.agent.kind, bucket, &command, leader_time);
                 observation.map_or(QueryResult::Declined, QueryResult::Entity)
             }
             Query::Entity { .. } => QueryResult::Declined,

@@ -4,6 +4,7 @@ use super::denials::Requester;
 use super::operator::{MAX_TABLE, Order, Planner, TYPED_STEPS};
 use super::progress::show;
 use super::{Agents, COUNT_LINES, Command};
+use crate::entity_host::EntityHost;
 use crate::event::{AgentsEvent, Cx};
 use crate::reasons::UNKNOWN_AGENT;
 use crate::reply::Reply;
@@ -14,7 +15,6 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_core::ErrorCode;
-use chatroom_entity_protocol::GREETING;
 use chatroom_machine::Conn;
 
 impl Agents {
@@ -27,7 +27,7 @@ impl Agents {
                 let replies = self.tracker.reply(client, Reply::text("lines"));
                 self.clients().reply(cx, replies);
             }
-            Command::Message(GREETING) => {
+            Command::Message(EntityHost::GREETING) => {
                 self.entities.connect(client);
                 let replies = self.tracker.reply(client, Reply::text("entities"));
                 self.clients().reply(cx, replies);

@@ -214,7 +214,7 @@ impl Planner<'_> {
         goal.add_entity_types(names);
         goal.check_entity_routes()?;
         // Group agents are configured by each server's file, not by the table.
-        let mut goal = goal.without_groups().with_entity_routes();
+        let mut goal = goal.without_groups().with_implicit_routes();
         if goal.agents.is_empty() {
             return Err("there are no agents: expected at least one".into());
         }

@@ -55,8 +55,9 @@ impl Report<'_> {
             .owners
             .values()
             .map(|group| self.groups.directory.agent_of(*group));
-        let agent = agents
-            .find(|agent| agent.kind.is_entity() && !self.entities.has_supervisor(&agent.name))?;
+        let agent = agents.find(|agent| {
+            agent.kind.policy().needs_workers && !self.entities.has_supervisor(&agent.name)
+        })?;
         Some(&agent.name)
     }
 

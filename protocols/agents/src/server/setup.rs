@@ -42,7 +42,7 @@ impl Setup {
             lag: config.limits.lag,
             max_message: config.limits.text.max(MAX_MESSAGE),
             high_water: config.limits.high_water,
-            file: config.protocol.clone().with_entity_routes(),
+            file: config.protocol.clone().with_implicit_routes(),
         }
     }
 

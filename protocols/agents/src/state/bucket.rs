@@ -66,7 +66,7 @@ impl Bucket {
         Arc::get_mut(&mut self.agent).expect("nobody else has it")
     }
 
-    pub(super) fn agent_as<A: Any>(&self) -> Option<&A> {
+    pub(crate) fn agent_as<A: Any>(&self) -> Option<&A> {
         (&*self.agent as &dyn Any).downcast_ref()
     }
 

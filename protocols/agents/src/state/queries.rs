@@ -8,20 +8,18 @@
 use super::audit::Checksum;
 use super::{Bucket, Scope, State, bucket_address};
 use crate::agent::{Address, Origin, Output, Turn};
-use crate::agent_type::{AnyAgent, Outcome};
-use crate::entities::{Entities, search};
+use crate::agent_type::{AgentType, AnyAgent, Outcome};
 use crate::epoch::first_id;
-use crate::keys::entity_buckets;
+use crate::extension::{BucketExtension, Extension};
 use crate::query::{Observation, QueryResult, ReadReply};
 use crate::types::Store;
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use chatroom_entity_protocol::find::Find;
-use chatroom_entity_protocol::{Command, Fields, Syntax};
 use chatroom_machine::Duration;
 use chatroom_replica::StateMachine;
 use chatroom_store::{KeyValue, Scan, ScanPage};
+use core::any::Any;
 use core::hash::Hasher;
 
 /// How many different commands are tried on a copy of the state. An agent type with more has no
@@ -202,8 +200,8 @@ impl State {
         for bucket in buckets.iter().filter_map(|id| self.buckets.get(id)) {
             if let Some(store) = bucket.agent_as::<Store>() {
                 page.add_store(store.key_value(), scan);
-            } else if let Some(entities) = bucket.agent_as::<Entities>() {
-                entities.list(scan, &mut page);
+            } else if let Some(extension) = bucket.agent.extension() {
+                extension.scan(scan, &mut page);
             } else {
                 return QueryResult::Declined;
             }
@@ -211,7 +209,7 @@ impl State {
         QueryResult::Pairs { page, buckets }
     }
 
-    /// Runs an encoded `find` in the buckets of entities that this group holds.
+    /// Runs an encoded `find` in the buckets that this group holds.
     pub(crate) fn find(
         &self,
         scope: Scope<'_>,
@@ -219,13 +217,18 @@ impl State {
         after: &[u8],
         deployed: u64,
     ) -> QueryResult {
-        let (Ok(find), Some(usage)) = (Find::parse(Fields::new(request)), self.usage(scope)) else {
+        let (Some(extension), Some(usage)) = (scope.agent.kind.extension(), self.usage(scope))
+        else {
             return QueryResult::Declined;
         };
-        let buckets = entity_buckets(scope.agent.is_sharded).filter(|id| self.holds(scope, *id));
-        let buckets: Vec<_> = buckets.into_iter().collect();
-        let entities: Vec<_> = buckets.iter().filter_map(|id| self.entities(*id)).collect();
-        let (findings, work) = search(&entities, &find, after, deployed, usage);
+        let buckets = extension.buckets(scope.agent.is_sharded);
+        let buckets: Vec<_> = buckets.filter(|id| self.holds(scope, *id)).collect();
+        let states = buckets
+            .iter()
+            .filter_map(|id| Some(&*self.buckets.get(id)?.agent as &dyn Any));
+        let Some((findings, work)) = extension.find(states, request, after, deployed, usage) else {
+            return QueryResult::Declined;
+        };
         QueryResult::Found {
             findings,
             buckets,
@@ -233,16 +236,20 @@ impl State {
         }
     }
 
-    /// Looks at an entity for the `command` of a client's call, in a bucket that this group holds.
-    pub(crate) fn sight(&self, id: u16, command: &str, leader_time: u64) -> Option<Observation> {
-        let (key, call) = Command::parse(command.as_bytes(), Syntax::V3)
-            .ok()?
-            .call()?;
+    /// Reads the value that a client's `command` names, in a bucket that this group holds.
+    pub(crate) fn sight(
+        &self,
+        kind: &AgentType,
+        id: u16,
+        command: &str,
+        leader_time: u64,
+    ) -> Option<Observation> {
         let bucket = self.buckets.get(&id);
-        let entities = self.entities(id);
+        let agent = bucket.map(|bucket| &*bucket.agent as &dyn Any);
+        let (state, is_logged) = kind.extension()?.observe(agent, command)?;
         Some(Observation {
-            state: entities.map_or("", |entities| entities.state(key)).into(),
-            is_logged: entities.is_some_and(|entities| entities.has_had(key, call)),
+            state,
+            is_logged,
             epoch: bucket.map_or(self.epoch, |bucket| bucket.epoch),
             handled: bucket.map_or(0, |bucket| bucket.handled),
             now: self

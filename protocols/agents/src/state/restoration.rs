@@ -13,8 +13,8 @@ use crate::agent::BucketAddress;
 use crate::agent_type::AnyAgent;
 use crate::backup_format::{Record, Section};
 use crate::codec::{Read, Write};
-use crate::entities::Entities;
 use crate::epoch::{epoch_from, first_id, succeeding};
+use crate::extension::BucketExtension;
 use crate::message::{Action, Step};
 use crate::types::Store;
 use alloc::format;
@@ -135,10 +135,12 @@ impl State {
         if kind.is_store() {
             return self.used() > 0;
         }
-        // Subscribers reconnect by themselves, and their polls must not prevent a restore.
-        if kind.is_entity() && self.format.restores_despite_polls() {
-            let mut buckets = self.buckets.values().filter_map(Bucket::agent_as);
-            return buckets.any(Entities::has_had_calls);
+        if kind.extension().is_some() && self.format.restores_despite_polls() {
+            let mut buckets = self
+                .buckets
+                .values()
+                .filter_map(|bucket| bucket.agent.extension());
+            return buckets.any(BucketExtension::has_data);
         }
         let start = |agent: &dyn AnyAgent| {
             let mut bytes = Vec::new();
@@ -239,7 +241,7 @@ impl State {
     fn clear(&mut self, scope: Scope<'_>, step: Step<'_>, effects: &mut Effects) {
         self.epoch = epoch_from(step.first_id, scope.group.id);
         let kind = self.kind(scope);
-        if step.mode.renumbers_events && kind.is_entity() {
+        if step.mode.renumbers_events && kind.policy().numbers_events_by_epoch {
             self.epoch = succeeding(self.epoch);
         }
         for bucket in self.buckets.values_mut() {

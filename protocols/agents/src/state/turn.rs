@@ -11,6 +11,7 @@ use crate::agent::{Address, BucketAddress, Origin, Output, Turn};
 use crate::agent_type::{AnyAgent, Outcome};
 use crate::directory::Agent;
 use crate::event::Observed;
+use crate::extension::Extension;
 use crate::format::Format;
 use crate::message::{Endpoint, OutboxEntry, Refusal};
 use crate::probe::Probe;
@@ -22,7 +23,6 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use chatroom_core::ErrorCode;
-use chatroom_entity_protocol::admin::AdminCommand;
 use chatroom_machine::Duration;
 use chatroom_replica::StateMachine;
 use chatroom_replica::sessions::RequestId;
@@ -71,18 +71,19 @@ impl State {
         message: &[u8],
         effects: &mut Effects,
     ) -> Result<(), Stop> {
-        let unfinished_erasure = if scope.agent.kind.is_entity()
+        let extension = scope.agent.kind.extension();
+        let unfinished_erasure = if let Some(extension) = extension
             && self.format.has_admin_commands()
             && is_client(source.sender)
-            && let Some(AdminCommand::Erase { key }) = AdminCommand::parse(message)
+            && let Some(key) = extension.erased_key(message)
         {
-            self.withdraw_replies(id);
-            self.unfinished_erasure(bucket_address(scope, id), key)
+            self.withdraw_replies(extension, id);
+            self.unfinished_erasure(extension, bucket_address(scope, id), key)
         } else {
             None
         };
         let used = self.used();
-        let delayed = scope.agent.kind.is_entity().then(|| self.delayed());
+        let delayed = extension.map(|_| self.delayed());
         let buckets = self.buckets.len();
         let Some(bucket) = self.buckets.get_mut(&id) else {
             return Ok(());
@@ -383,7 +384,7 @@ impl State {
         let settings = Arc::clone(&self.settings);
         let Some(targets) = settings.routes.get(scope.agent.kind.route_name(route)) else {
             // The route was removed after the server had checked it, and a callback may be waiting.
-            if scope.agent.kind.is_entity() {
+            if scope.agent.kind.policy().awaits_replies {
                 let own = Address::new(Origin::Agent(bucket_address(scope, id), route.into()));
                 self.answer(
                     id,

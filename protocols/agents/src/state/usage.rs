@@ -1,7 +1,7 @@
 //! Adds up the sizes of the key buckets that share a shard's quota, in a store or an entity type.
 
 use super::{Bucket, Scope, State};
-use crate::entities::Entities;
+use crate::extension::BucketExtension;
 use crate::types::{Machine, Store};
 use chatroom_paxos::OrderedChat;
 use chatroom_replica::StateMachine;
@@ -12,7 +12,10 @@ impl Bucket {
     pub(super) fn used(&self) -> usize {
         match self.agent_as::<Store>() {
             Some(store) => store.key_value().used(),
-            None => self.agent_as().map_or(0, Entities::used),
+            None => self
+                .agent
+                .extension()
+                .map_or(0, BucketExtension::quota_used),
         }
     }
 }

@@ -367,7 +367,7 @@ mod tests {
     fn the_buckets_of_entities_spread_over_the_shards() {
         let keys = (0..5_000_u32).map(u32::to_le_bytes);
         let used: BTreeSet<_> = keys
-            .map(|key| crate::keys::entity_bucket_of(&key))
+            .map(|key| crate::entities::buckets::entity_bucket_of(&key))
             .collect();
         let mut homes = vec![0; BUCKETS.into()];
         for shards in [2, 3, 4, 8, 5, 16] {

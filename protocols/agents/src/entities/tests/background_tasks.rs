@@ -3,6 +3,7 @@
 use super::effects::{send, start};
 use super::{HOUR, MINUTE, ask, report};
 use crate::entities::Entities;
+use crate::extension::BucketExtension;
 use crate::harness::Alone;
 use alloc::collections::VecDeque;
 use alloc::format;

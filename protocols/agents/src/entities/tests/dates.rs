@@ -3,6 +3,7 @@
 use super::background_tasks::commit;
 use super::{HOUR, MINUTE, ask, report};
 use crate::entities::Entities;
+use crate::extension::BucketExtension;
 use crate::harness::Alone;
 use alloc::format;
 use alloc::vec::Vec;

@@ -2,6 +2,7 @@
 
 use super::{HOUR, ask, report};
 use crate::entities::Entities;
+use crate::extension::BucketExtension;
 use crate::harness::Alone;
 use alloc::format;
 use alloc::string::String;

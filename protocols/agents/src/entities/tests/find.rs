@@ -2,8 +2,9 @@
 
 use super::maps::commit;
 use super::{HOUR, ask};
-use crate::entities::findings::Page;
-use crate::entities::{Entities, search};
+use crate::entities::Entities;
+use crate::entities::search::search;
+use crate::extension::findings::{Findings, Page};
 use crate::harness::Alone;
 use crate::types::Store;
 use alloc::collections::BTreeMap;
@@ -24,7 +25,7 @@ type Bucket = Alone<Entities>;
 fn page(shards: &[&[Bucket]], request: &str, after: &[u8]) -> (Result<Page, Failure>, usize) {
     let request = request.replace('|', "\t");
     let find = Find::parse(Fields::new(&request)).unwrap();
-    let mut merged = crate::entities::Findings::default();
+    let mut merged = Findings::default();
     let mut total = 0;
     for shard in shards {
         let buckets: Vec<_> = shard.iter().map(|bucket| &bucket.agent).collect();

@@ -7,6 +7,7 @@ use super::Clients;
 use crate::agent::{BucketAddress, Key};
 use crate::bounds::Backpressure;
 use crate::event::{AgentsEvent, Cx};
+use crate::extension::Extension;
 use crate::message::Endpoint;
 use crate::reply::Style;
 use crate::request::{Header, Request, is_session_command, is_store_backup};
@@ -39,11 +40,8 @@ impl Clients<'_> {
         let is_framed = cx.is_framed(client);
         let invalid = |why| (ErrorCode::Invalid, why);
         // A message that reached the agent unchecked could pose as the result of a handler.
-        if agent.kind.is_entity() {
-            let name = &agent.name;
-            return Err(invalid(format!(
-                "{name} is an entity type: expected `chatroom entity call`, or a client of entities"
-            )));
+        if let Some(extension) = agent.kind.extension() {
+            return Err(invalid(extension.plain_request_error(&agent.name)));
         }
         // `chatroom backup` tries the command of `--protocol kv` first, also without a quorum.
         if is_store && is_store_backup(input) {

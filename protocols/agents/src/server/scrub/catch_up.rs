@@ -34,7 +34,9 @@ impl CatchUp {
     pub(super) fn new(groups: &Groups, batch: u64) -> Self {
         let directory = &groups.directory;
         let waiting = (0..groups.replicas.len())
-            .filter(|group| directory.agent_of(*group).kind.is_entity() && groups.is_stored(*group))
+            .filter(|group| {
+                directory.agent_of(*group).kind.policy().is_scrubbed && groups.is_stored(*group)
+            })
             .filter(|group| owner(directory, *group, groups.setup.id).is_some())
             .map(|group| (group, Awaits::Read))
             .collect();

@@ -5,7 +5,7 @@
 //! hold messages for that id.
 
 use crate::agent::{Address, BucketAddress, Origin};
-use crate::entities::Entities;
+use crate::extension::BucketExtension;
 use crate::keys::mix;
 use crate::message::{Endpoint, Mode, Position, Step};
 use crate::state::{Bucket, Packed, Scope, State, bucket_address};
@@ -135,23 +135,23 @@ impl State {
         Some(())
     }
 
-    /// Makes restored entities fail the callbacks that wait for a reply on a stream which is left
+    /// Makes a restored bucket fail the callbacks that wait for a reply on a stream which is left
     /// out.
     pub(super) fn fail_cut_callbacks(&self, scope: Scope<'_>, mode: Mode, packed: &mut Packed) {
         if !mode.is_isolated || !self.format.tracks_awaited_replies() {
             return;
         }
-        let Some(entities) = packed.bucket.agent_as::<Entities>() else {
+        let Some(extension) = packed.bucket.agent.extension() else {
             return;
         };
         let is_cut = |route: &str| {
             let mut targets = self.settings.routes.get(route).into_iter().flatten();
             !mode.loads_own_streams || !targets.any(|target| target.agent == scope.agent.id)
         };
-        let cut = entities.awaited_routes().filter(|route| is_cut(route));
+        let cut = extension.awaited_routes().filter(|route| is_cut(route));
         let timers = cut.map(|route| {
             let cause = format!("this type was restored without its messages to and from {route}");
-            (0, entities.abandoning_timer(route, &cause))
+            (0, extension.abandoning_timer(route, &cause))
         });
         packed.timers.splice(..0, timers);
     }

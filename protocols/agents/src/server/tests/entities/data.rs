@@ -423,8 +423,12 @@ fn alarms_that_are_due_together_fire_one_step_of_timers() {
         grid.run(10);
         let replicas = grid.nodes[&1].protocol().groups.replicas.iter().flatten();
         let states = replicas.map(|replica| &replica.state);
-        let buckets =
-            states.flat_map(|state| state.buckets.keys().filter_map(|at| state.entities(*at)));
+        let buckets = states.flat_map(|state| {
+            state
+                .buckets
+                .values()
+                .filter_map(|bucket| bucket.agent_as())
+        });
         buckets.map(Entities::count_calls).sum::<usize>()
     });
     assert_eq!(fired.find(|calls| *calls > 0), Some(MAX_DUE));

@@ -1,32 +1,30 @@
-//! What a replica group does for entities beside applying their messages.
-//!
-//! A *bucket* holds the entities whose keys hash to it.
+//! What a replica group does for an agent type with an [`Extension`], besides applying its messages.
 
 use super::{Bucket, Scope, State};
 use crate::agent::BucketAddress;
-use crate::entities::quota::MESSAGE_LIMIT;
-use crate::entities::{Entities, RETENTION};
+use crate::extension::{BucketExtension, Extension};
 use crate::message::{AgentMessage, Endpoint, OutboxEntry};
 use crate::settings::Settings;
 use crate::types::Store;
 use alloc::collections::BTreeSet;
 use alloc::format;
-use alloc::string::ToString;
 use alloc::vec::Vec;
-use chatroom_entity_protocol::{AgentCall, Code, Outcome, Wakeup, reply};
+use chatroom_replica::usage::Usage;
 
 impl Bucket {
     pub(super) fn has_delays(&self) -> bool {
-        self.agent_as().is_none_or(Entities::has_delays)
+        self.agent
+            .extension()
+            .is_none_or(BucketExtension::has_delays)
     }
 }
 
 impl State {
-    pub(crate) fn entities(&self, bucket: u16) -> Option<&Entities> {
-        self.buckets.get(&bucket)?.agent_as()
+    pub(crate) fn extension(&self, bucket: u16) -> Option<&impl BucketExtension> {
+        self.buckets.get(&bucket)?.agent.extension()
     }
 
-    /// Returns the buckets of entities that may have changed since the last call.
+    /// Returns the buckets that may have changed since the last call.
     pub(crate) fn take_changed(&mut self) -> BTreeSet<u16> {
         let changed = self.changed.replace(BTreeSet::new());
         changed.unwrap_or_else(|| self.buckets.keys().copied().collect())
@@ -35,20 +33,19 @@ impl State {
     /// Replaces a bucket's unacknowledged replies before an erasure. Those for a server that is down
     /// stay until it returns, and don't say which key they are from. A client that has not got its
     /// reply yet asks again.
-    pub(super) fn withdraw_replies(&mut self, bucket: u16) {
+    pub(super) fn withdraw_replies(&mut self, extension: &impl Extension, bucket: u16) {
         let Some(bucket) = self.buckets.get_mut(&bucket) else {
             return;
         };
-        let withdrawn = Outcome::Error(Code::Uncertain, "the reply was dropped in an erasure");
         for (to, stream) in &mut bucket.outbox {
             for outgoing in &mut stream.waiting {
                 self.backlog.remove(*to, outgoing);
                 if let OutboxEntry::Answer {
                     text: Some(text), ..
                 } = outgoing
-                    && text != reply::OK.as_bytes()
+                    && let Some(redacted) = extension.redact(text)
                 {
-                    *text = withdrawn.encode().into();
+                    *text = redacted;
                 }
                 self.backlog.add(*to, outgoing);
             }
@@ -56,30 +53,37 @@ impl State {
     }
 
     /// Returns the reply that has an erasure repeated, if the bucket has sent `key` a call that may yet
-    /// arrive. An entity that calls itself would otherwise come back.
-    pub(super) fn unfinished_erasure(&self, own: BucketAddress, key: &str) -> Option<Vec<u8>> {
+    /// arrive. A key that calls itself would otherwise come back.
+    pub(super) fn unfinished_erasure(
+        &self,
+        extension: &impl Extension,
+        own: BucketAddress,
+        key: &str,
+    ) -> Option<Vec<u8>> {
         let outbox = &self.buckets.get(&own.bucket)?.outbox;
         let stream = outbox.get(&Endpoint::Agent(own))?;
-        let is_called = stream.waiting.iter().any(|outgoing| {
-            matches!(outgoing, OutboxEntry::Message { body, .. }
-                if AgentCall::parse(body).is_ok_and(|call| call.key == key))
-        });
-        let left = Outcome::Ok("a call is on its way to the entity");
-        is_called.then(|| left.encode().into())
+        stream.waiting.iter().find_map(|outgoing| {
+            let OutboxEntry::Message { body, .. } = outgoing else {
+                return None;
+            };
+            extension.retry_erasure(key, body)
+        })
     }
 
-    /// Lets entities act on what has changed since the settings `before`.
-    pub(super) fn notify_entities(&mut self, before: &Settings) {
+    /// Lets the buckets act on what has changed since the settings `before`.
+    pub(super) fn notify_extension(&mut self, before: &Settings) {
         let buckets = self.buckets.keys().copied();
         let buckets: Vec<_> = buckets
-            .filter(|bucket| self.entities(*bucket).is_some())
+            .filter(|bucket| self.extension(*bucket).is_some())
             .collect();
-        if self.format.has_configurable_retention()
-            && self.settings.attributes.get(RETENTION) != before.attributes.get(RETENTION)
-        {
+        if self.format.has_configurable_retention() {
             for &bucket in &buckets {
-                let payload = Wakeup::Retention.to_string().into();
-                self.set_timer(self.now.saturating_add(1), bucket, payload);
+                if let Some(payload) = self
+                    .extension(bucket)
+                    .and_then(|extension| extension.settings_timer(before, &self.settings))
+                {
+                    self.set_timer(self.now.saturating_add(1), bucket, payload);
+                }
             }
         }
         self.abandon_callbacks(buckets, before);
@@ -111,17 +115,17 @@ impl State {
         };
         let mut timers = Vec::new();
         for bucket in buckets {
-            let Some(entities) = self.entities(bucket) else {
+            let Some(extension) = self.extension(bucket) else {
                 continue;
             };
-            for route in entities.awaited_routes() {
+            for route in extension.awaited_routes() {
                 let kept = receivers(settings, route).zip(receivers(before, route));
                 if kept.is_none_or(|(new, old)| old.iter().any(|agent| !new.contains(agent))) {
                     let cause = format!("{route} was removed from the grid before it replied");
                     timers.push((
                         delay(route),
                         bucket,
-                        entities.abandoning_timer(route, &cause),
+                        extension.abandoning_timer(route, &cause),
                     ));
                 }
             }
@@ -157,15 +161,22 @@ impl State {
     pub(crate) fn limits_each_result(&self) -> bool {
         let any = self.buckets.values().next();
         self.format.drains_full_shards()
-            && any.is_some_and(|bucket| bucket.agent_as::<Entities>().is_some())
+            && any.is_some_and(|bucket| bucket.agent.extension().is_some())
     }
 
-    /// Returns whether this is a shard of entities that is too full for a message from another agent.
+    /// Returns whether this shard is too full for a message from another agent.
     pub(crate) fn is_overdrawn(&self, scope: Scope<'_>, message: &AgentMessage<'_>) -> bool {
-        let drains = |entities: &Entities| entities.is_drained_by(message.port, message.body);
-        scope.agent.kind.is_entity()
-            && self.used() / MESSAGE_LIMIT > Store::quota(&self.settings.attributes)
-            && !(self.format.drains_full_shards()
-                && self.entities(message.bucket).is_some_and(drains))
+        let Some(extension) = scope.agent.kind.extension() else {
+            return false;
+        };
+        let usage = Usage {
+            used: self.used(),
+            quota: Store::quota(&self.settings.attributes),
+        };
+        let frees_space = || {
+            self.extension(message.bucket)
+                .is_some_and(|bucket| bucket.frees_space(message.port, message.body))
+        };
+        extension.is_overdrawn(usage) && !(self.format.drains_full_shards() && frees_space())
     }
 }

@@ -3,7 +3,6 @@
 //! A key's *position* is its place in the requested order, as bytes: the shortened sort key of the
 //! ordering field, if there is one, and then the key.
 
-use super::indexes::{read_description, write_description};
 use crate::codec::{Read, Write};
 use alloc::collections::BTreeSet;
 use alloc::string::String;
@@ -43,7 +42,7 @@ pub(crate) struct Row {
 }
 
 /// Compares two positions in the order of a page.
-pub(super) fn compare(direction: Direction, a: &[u8], b: &[u8]) -> Ordering {
+pub(crate) fn compare(direction: Direction, a: &[u8], b: &[u8]) -> Ordering {
     match direction {
         Direction::Ascending => a.cmp(b),
         Direction::Descending => b.cmp(a),
@@ -59,7 +58,7 @@ impl Page {
     }
 
     /// Sorts the rows, and ends the page after `limit` of them if there are more.
-    pub(super) fn cut(&mut self, direction: Direction, limit: usize) {
+    pub(crate) fn cut(&mut self, direction: Direction, limit: usize) {
         self.rows
             .sort_by(|a, b| compare(direction, &a.position, &b.position));
         let mut size = 0;
@@ -170,4 +169,14 @@ impl Findings {
             page,
         })
     }
+}
+
+pub(crate) fn write_description(out: &mut Vec<u8>, description: &Description) {
+    out.bytes(description.field.as_bytes());
+    out.number(description.version);
+    out.bytes(description.kind.as_bytes());
+}
+
+pub(crate) fn read_description(from: &mut &[u8]) -> Option<Description> {
+    Some(Description::new(from.text()?, from.number()?, from.text()?))
 }
