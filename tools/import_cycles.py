@@ -1,4 +1,4 @@
-"""Fails if modules of a Rust crate import each other in a cycle, and names the cycle.
+"""Fails if modules of a Rust crate import each other in a cycle, or if generic agent code imports entities.
 
     python3 tools/import_cycles.py protocols/agents/src
 
@@ -22,6 +22,18 @@ Name = tuple[str, ...]
 # Only words and punctuation are captured. The other alternatives skip comments, strings and characters.
 TOKEN = re.compile(r"""//[^\n]*|b?r(#*)".*?"\1|"(?:\\.|[^"\\])*"|'(?:\\.[^']*|[^'\\])'|(\w+|::|\S)""", re.DOTALL)
 TEST_ONLY = ["#", "[", "cfg", "(", "test", ")", "]"]
+
+# The modules that implement entities. Generic code reaches them through the traits in `extension`.
+ENTITY_MODULES = ("entities", "entity_host")
+# For each of these modules and for their protocol's crate, the only other modules that may import it.
+IMPORTERS = {
+    # `built_in` connects the traits to their implementation. The others only add to the crate's public API.
+    "entities": {"built_in", "crate", "backup", "backup::opening", "server::injected_bugs"},
+    # The server owns the host, and passes connections and events to it.
+    "entity_host": {"server", "server::commands", "server::denials", "server::entities", "server::report"},
+    # These build replies that the host sends to its clients.
+    "chatroom_entity_protocol": {"extension::findings", "server::scrub"},
+}
 
 
 @dataclass
@@ -108,8 +120,23 @@ def home(modules: dict[Name, Module], scope: Name, path: Name) -> Name:
     return scope
 
 
-def main(source: Path) -> str | None:
-    modules = dict(load(source, (), source / "lib.rs"))
+def boundary_errors(modules: dict[Name, Module]) -> Iterator[str]:
+    """Yields an error for each import that `IMPORTERS` forbids."""
+    for name, module in modules.items():
+        if name and name[0] in ENTITY_MODULES:
+            continue
+        for path in sorted(set(module.paths)):
+            target = home(modules, name, path)
+            # `home` stops at the module that imports an item from another crate.
+            imported = next((modules[target].uses[part] for part in path if part in modules[target].uses), path)
+            crates = {path[0], imported[0]}.difference(ENTITY_MODULES)
+            owners = IMPORTERS.keys() & {*target[:1], *crates}
+            if any(("::".join(name) or "crate") not in IMPORTERS[owner] for owner in owners):
+                yield f"error: {module.file} uses {'::'.join(path)}: reach entities through the module `extension`"
+
+
+def cycle_errors(modules: dict[Name, Module]) -> Iterator[str]:
+    """Yields an error that names one cycle, if there is any."""
     # For each module, the siblings that it imports, each with an example.
     imports: dict[Name, dict[Name, str]] = {}
     for name, module in modules.items():
@@ -124,8 +151,12 @@ def main(source: Path) -> str | None:
     except graphlib.CycleError as error:
         cycle = error.args[1][::-1]
         lines = ["error: modules import each other: " + " -> ".join("::".join(name) for name in cycle)]
-        return "\n  ".join(lines + [imports[a][b] for a, b in zip(cycle, cycle[1:])])
-    return None
+        yield "\n  ".join(lines + [imports[a][b] for a, b in zip(cycle, cycle[1:])])
+
+
+def main(source: Path) -> str | None:
+    modules = dict(load(source, (), source / "lib.rs"))
+    return "\n".join([*boundary_errors(modules), *cycle_errors(modules)]) or None
 
 
 if __name__ == "__main__":
