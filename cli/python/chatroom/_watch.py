@@ -88,8 +88,7 @@ class WatchCore(StreamCore[Change]):
 
     def _poll(self) -> Steps[None]:
         """Waits only briefly, and so finds a server that works within the time limit."""
-        # Agents of release 502d186 answer a plain `watch` at once, and earlier releases of `--protocol kv` know
-        # no other.
+        # Agents in format 0 answer a plain `watch` at once, and earlier releases of `--protocol kv` know no other.
         if self.link.service.agent is not None:
             try:
                 self._handle((yield from self.link.ask(self._request(b"wait 1000 watch"), Repeat.FREELY)))
