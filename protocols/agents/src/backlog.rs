@@ -12,10 +12,6 @@
 //!   ahead of all lanes. Neither may be dropped, so the link is closed if they overflow.
 //! - Nor may the packets of tunnels, which carry other pairs' sessions. Each tunnel's ends limit
 //!   how much of it is under way.
-//!
-//! An *item* is one encoded message to the peer. An *envelope* is an item that servers forward to a
-//! replica group's leader or to a client's server, and a *table* is a version of the cluster
-//! metadata.
 
 use crate::keys::{GroupId, hash, mix};
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -1,11 +1,10 @@
-//! The contents of a backup of agents: a [`Manifest`], then *parts*, each a sequence of records.
+//! The contents of a backup of agents: a [`Manifest`], then parts, each a sequence of records.
 //!
-//! A backup consists of key *buckets*: the instances of an agent's state, one if the agent is
-//! unsharded and `BUCKETS` if it is sharded. The backup names no server or shard, so it can be
-//! restored with any placement. Files keep these bytes, so the encoding must stay readable.
+//! A backup consists of buckets. The backup names no server or shard, so it can be restored with
+//! any placement. Files keep these bytes, so the encoding must stay readable.
 //!
-//! A *store* is an agent of the key-value type. A *message stream* is the numbered messages from
-//! one sender to one bucket, which stay in the sender's outbox until they are acknowledged.
+//! A *message stream* is the numbered messages from one sender to one bucket, which stay in the
+//! sender's outbox until they are acknowledged.
 
 use crate::agent::BucketAddress;
 use crate::codec::{Read, Write};

@@ -1,7 +1,4 @@
 //! The configuration of a grid's agents, and its validation.
-//!
-//! An *agent* is a named, replicated state machine. A *route* is a named output of an agent, which
-//! the configuration connects to the agents that receive its messages.
 
 use crate::agent_type::AgentType;
 use crate::extension::Extension;

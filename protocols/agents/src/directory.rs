@@ -1,9 +1,6 @@
 //! Lookup indexes over one version of the table of agents.
 //!
-//! The table is the cluster metadata: it lists the agents and places their replicas. A *group* is
-//! the replicas of one shard, or of an unsharded agent. A sharded agent hashes its keys to
-//! *buckets*, each of which one group holds. A *format* is a version of the rules for applying a
-//! log, which include how a key-value store's keys are hashed.
+//! The format determines how a store's keys are hashed.
 
 use crate::agent::{BucketAddress, Key};
 use crate::agent_type::AgentType;

@@ -2,10 +2,12 @@
 //! *supervisors*, the clients that run handlers in worker processes. The replicated half is
 //! [`entities`](crate::entities), and docs/reference/entity-protocol.md specifies the messages.
 //!
+//! A *sweep* is the check for timeouts, which runs once a second.
+//!
 //! A call passes through the host twice:
 //!
 //! 1. [`calls`] submits a client's request to the log of its shard, where it joins a mailbox.
-//! 2. Once it is the oldest there, it has a *ticket*. At the server that [`executors`] chooses,
+//! 2. Once it is the oldest there, it has a ticket. At the server that [`executors`] chooses,
 //!    [`dispatch`] finds the ticket in the local replica, and gives one of the [`supervisors`] a
 //!    *task*.
 //! 3. [`reports`] checks the supervisor's report, which is then submitted with the ticket.

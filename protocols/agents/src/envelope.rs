@@ -1,8 +1,5 @@
 //! Envelopes: messages that servers route to the current leader of a group, or to a client's
 //! server.
-//!
-//! An *endpoint* is a sender or receiver: a server, a replica group, or one key bucket of an agent.
-//! A *position* identifies a message in the numbered stream from one endpoint to another.
 
 use crate::agent::BucketAddress;
 use crate::codec::{Read, Write};

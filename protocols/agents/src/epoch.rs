@@ -1,8 +1,6 @@
 //! A replica group's epoch identifies the group's history from an empty state until that state is
 //! lost.
 //!
-//! A *bucket* is one instance of an agent's state. A sharded agent divides its keys among many.
-//!
 //! Clients may still hold lock tokens, leases and revisions from a lost history, so a new one must
 //! not reuse them. A grid on empty disks can't tell whether it had a predecessor. So every epoch
 //! encodes a first id, from which these ids count. The first id is derived from the wall clock,
@@ -11,8 +9,8 @@
 //! The events of entities count from 1 instead, except in a *successor*: a history that is known to
 //! replace another, whose numbers subscribers may still hold.
 //!
-//! A server knows the wall clock from its *incarnation*, the id of this run of its process, which
-//! is normally its start time in nanoseconds since 1970.
+//! A server knows the wall clock from the id of its incarnation, which is normally its start time
+//! in nanoseconds since 1970.
 
 use crate::keys::GroupId;
 use chatroom_machine::Instant;

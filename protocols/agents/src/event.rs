@@ -1,8 +1,4 @@
 //! Events of agents, for logs and checkers.
-//!
-//! The *table of agents* is the replicated cluster metadata, which lists the agents and places
-//! their replicas. A *key bucket* is the unit in which a sharded agent's state moves between
-//! shards.
 
 use crate::agent::Address;
 use crate::table::{Stage, Table};

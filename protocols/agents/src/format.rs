@@ -188,11 +188,11 @@ capabilities! {
         has_deletions_in_basis,
         /// A schedule without a next date is marked as stuck.
         marks_stuck_schedules,
-        /// An effect can be marked as having no name chosen by the application.
-        has_unnamed_effects,
+        /// A schedule can be marked as having no name chosen by the application.
+        has_unnamed_schedules,
         /// The fingerprint of a numbered call identifies its entity's key.
         has_keyed_fingerprints,
-        /// An entity's upgrade can overtake a stuck call, and its errors are handled separately.
+        /// An entity's upgrade can overtake a stuck call, and is retried if it fails.
         has_upgrade_recovery,
         /// A query's id identifies its client, so that supervisors can schedule clients fairly.
         has_fair_queries,

@@ -1,8 +1,4 @@
 //! The wire format between two servers. A frame is a sequence of [`Item`]s.
-//!
-//! A *session* is the time for which two servers stay connected. A *group* is the replicas that
-//! share one log. The *table of agents* is the versioned cluster metadata, which places the groups'
-//! replicas on servers, and the agents' key buckets on groups.
 
 use crate::codec::{Read, Write};
 use crate::envelope::Envelope;

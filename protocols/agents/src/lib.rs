@@ -17,6 +17,32 @@
 //!   buckets. A built-in *metadata agent* replicates it, and every server stores a copy.
 //! - An *epoch* identifies one history of a state. A group that loses its state starts a new epoch.
 //!
+//! The implementation also uses these terms:
+//! - A *store* is an agent of the key-value type.
+//! - A *value* is the contents of one log slot: a timestamp and many entries. The timestamps define
+//!   *log time*, the group's replicated clock.
+//! - A *format* is a version of the rules by which a log is applied.
+//! - The *journal* is the write-ahead log that all replicas on a server share, and a *checkpoint*
+//!   is a snapshot in the journal.
+//! - An *incarnation* is one run of a server's process. The *tick* is the server's periodic timer,
+//!   which drives elections, retransmissions and timeouts.
+//! - An *endpoint* is a sender or receiver: a server, a group or a bucket. An *envelope* is a
+//!   message with the endpoint to which servers must route it.
+//! - A *stream* is the numbered messages from one sender to one receiver. A *position* in a stream
+//!   is the sender's epoch and a sequence number. A snapshot is also called a stream if it is
+//!   serialized only as far as it is consumed.
+//! - A *peer session* lasts while two servers are connected, directly or through other servers, and
+//!   begins with a handshake, the *hello*. An *item* is one encoded message to a peer, and a
+//!   *frame* is a batch of items.
+//! - In a *client session*, requests are numbered, so that a retry takes effect only once.
+//! - A request is *deferred* if the agent has handled it and kept the sender's address to answer
+//!   later.
+//! - A bucket moves between groups as a unit, and its *move number* grows with each move.
+//! - A table version's *step* is what a group must do before the reconfiguration can advance.
+//! - A server *registers* its disk's id with the metadata agent, which can then detect a replaced
+//!   disk.
+//! - The *coordinator* of a backup or restore is the server whose client requested it.
+//!
 //! # How it works
 //! - **Replication.** `chatroom-consensus` commits each group's log, by majority or along a chain.
 //!   A single non-durable replica needs no consensus, and applies messages at once.

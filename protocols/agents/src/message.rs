@@ -1,8 +1,5 @@
 //! The entries of a replica group's log, and the messages that agents exchange through them.
 //!
-//! A *bucket* is one instance of an agent's state, and a *group* is the replicas that hold some
-//! buckets and share a log. A *format* is a version of the rules by which that log is applied.
-//!
 //! The messages from one sender to one key bucket form a stream. The sender gives them sequence
 //! numbers, and retransmits each until it is applied. The receiver drops duplicates and messages
 //! that follow a gap, so each message is applied once and in order.

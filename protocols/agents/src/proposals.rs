@@ -1,9 +1,4 @@
 //! A leader's queue of log entries, and their batching into consensus values.
-//!
-//! A *value* is what one log slot holds: a timestamp and many entries. The timestamps define *log
-//! time*, the group's replicated clock. The messages from one sender to one key bucket form a
-//! *stream*, in which each has a *position*: the sender's epoch and a sequence number. An *epoch*
-//! identifies one history of a state, and changes when the state is lost.
 
 mod linger;
 mod queue;

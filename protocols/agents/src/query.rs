@@ -1,7 +1,4 @@
 //! Queries: reads that a client's server sends to a replica instead of the log, and their results.
-//!
-//! A *group* is the replicas of one shard, and a *bucket* is one of the instances of the agent's
-//! state that the group holds. A *store* is an agent of the key-value type.
 
 use crate::codec::{Read, Write};
 use crate::extension::findings::Findings;

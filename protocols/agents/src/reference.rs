@@ -5,11 +5,6 @@
 //! number of messages. The model runs its own copy of each agent on the messages that replicas
 //! report, and so learns which messages and replies must follow.
 //!
-//! A *bucket* is one instance of an agent's state, and a *group* is the replicas that share one log
-//! and hold some buckets. An *epoch* is one history of a state, from empty until the state is lost.
-//! An *incarnation* is one run of a server's process. The *table* is the versioned cluster metadata
-//! that places replicas and buckets; the *metadata agent* replicates it.
-//!
 //! The server image and `./build --lab` leave this module out.
 
 mod progress;

@@ -1,14 +1,7 @@
 //! One replica of a group. It drives consensus, applies committed values and, as leader, sends the
 //! agent's outgoing messages.
 //!
-//! A *group* is the replicas of one shard of an agent, which share a log. A *value* is the contents
-//! of one log slot. The group holds key *buckets*, each an instance of the agent's state with an
-//! outbox. A *stream* is the numbered messages from one bucket to one receiver, and an *endpoint*
-//! is a sender or receiver: a bucket, a server or a group. An *envelope* is a message with the
-//! endpoint to which the server must route it.
-//!
-//! The *table* is the versioned cluster metadata that places replicas and buckets. The *journal* is
-//! the write-ahead log that all replicas of a server share, and a *checkpoint* is a snapshot in it.
+//! The group holds buckets, each with an outbox.
 
 mod apply;
 mod backup;

@@ -1,8 +1,7 @@
 //! The result of a client's request.
 //!
-//! A *one-way* message is one that its agent never answers. In a client *session*, a retried
-//! request takes effect only once. Clients send requests as lines of text or as length-prefixed
-//! *frames*.
+//! A *one-way* message is one that its agent never answers. Clients send requests as lines of text
+//! or as length-prefixed frames.
 
 use alloc::string::String;
 use alloc::vec::Vec;

@@ -1,6 +1,4 @@
 //! A client's request with its session header, as the client writes it and as the log stores it.
-//!
-//! In a *session*, the client numbers its requests, so that a retried one takes effect only once.
 
 use crate::agent::echo;
 use crate::codec::{Read, Write};

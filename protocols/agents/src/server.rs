@@ -17,12 +17,6 @@
 //! [`Agents`] itself ties them together: [`commands`] and [`inbound`] pass input to a part,
 //! [`scheduler`] runs the parts in turn, [`replicas`] carries out what a replica has asked for, and
 //! [`sessions`] and [`tables`] tell all parts of a new peer or a new table.
-//!
-//! A *group* is the replicas of one shard of an agent, which share a log and hold some of its key
-//! buckets. The *table of agents* is the versioned cluster metadata that places replicas and
-//! buckets. The *journal* is the write-ahead log that all local replicas share. A *session* with a
-//! peer lasts while the two servers are connected, by a link or through other servers, and begins
-//! with a handshake, the *hello*.
 
 mod backup;
 mod balance;

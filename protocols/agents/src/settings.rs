@@ -1,9 +1,5 @@
-//! A replica group's configuration, derived from the *table of agents*, the versioned cluster
-//! metadata. It is written to the group's log, so that all replicas handle each message with the
-//! same configuration.
-//!
-//! A *route* is a named output of an agent, which leads to other agents. A *bucket* is the unit in
-//! which a sharded agent's keys are assigned to shards.
+//! A replica group's configuration, derived from the table. It is written to the group's log, so
+//! that all replicas handle each message with the same configuration.
 
 use crate::codec::{Read, Write};
 use crate::keys::GroupId;

@@ -1,10 +1,5 @@
 //! The replicated state of a group: the agent's key buckets, with their timers, outboxes and
 //! deduplication records. It depends only on the log, so it is the same on all replicas.
-//!
-//! A *group* is the replicas of one shard of an agent, as the *table of agents*, the cluster
-//! metadata, places them. A *value* is the contents of one log slot, and a *turn* is the handling
-//! of one message by the agent. A *stream* is the numbered messages from one sender to one
-//! receiver. A *position* in a stream is the sender's epoch and a sequence number.
 
 mod audit;
 mod backlog;

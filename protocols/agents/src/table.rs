@@ -1,9 +1,6 @@
 //! The table of agents: a grid's versioned metadata, which lists its agents and their replica
 //! groups, and places replicas on servers and key buckets on shards.
 //!
-//! A *bucket* is one instance of an agent's state. A sharded agent hashes its keys to buckets, and
-//! any other agent has one.
-//!
 //! A reconfiguration has three stages, each of which begins with a new version of the table. A
 //! stage ends once enough replicas have durably completed it. A version describes a desired state
 //! rather than an action, so a new leader can resume after a crash, and a new reconfiguration can

@@ -164,7 +164,7 @@ impl Entities {
             lineage.caller = "";
         }
         for (index, effect) in effects.iter().enumerate() {
-            let is_unnamed = turn.format.has_unnamed_effects()
+            let is_unnamed = turn.format.has_unnamed_schedules()
                 && effects[..index].ends_with(&[Effect::Cancel(UNNAMED)]);
             self.free_name(turn, key, effect, is_unnamed);
             match *effect {

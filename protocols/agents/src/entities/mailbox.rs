@@ -1,8 +1,8 @@
 //! The mailbox of each key, and the attempts to run its oldest call.
 //!
-//! A call that may run has a *ticket*, which a worker's result must quote. A failed attempt voids
-//! the ticket, and the call gets a new one after a backoff. A *parked* call gets none until an
-//! operator retries it.
+//! A call that may run has a ticket, which a worker's result must quote. A failed attempt voids the
+//! ticket, and the call gets a new one after a backoff. A *parked* call gets none until an operator
+//! retries it.
 
 use super::records::{Counter, Kind, number_of, owner_of, text};
 use super::sizes::size_of_call;

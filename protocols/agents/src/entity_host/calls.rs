@@ -1,7 +1,6 @@
 //! Logs clients' requests for single entities, and waits for the replies.
 //!
-//! A *poll* is a request for the next events of an entity. Equal polls share one logged request. A
-//! *sweep* is the check for timeouts, once a second.
+//! A *poll* is a request for the next events of an entity. Equal polls share one logged request.
 
 use super::Waiter;
 use super::connections::Connections;

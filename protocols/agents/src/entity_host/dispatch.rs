@@ -1,8 +1,8 @@
-//! Hands the calls that are ready to run to this server's supervisors, as *tasks*.
+//! Hands the calls that are ready to run to this server's supervisors, as tasks.
 //!
-//! The replicated state gives each such call a *ticket*, which stays valid until a result is
-//! applied. This server only remembers which tickets it has handed out, so a new leader, or the new
-//! owner of a bucket of keys, needs nothing from the old one.
+//! The replicated state gives each such call a ticket, which stays valid until a result is applied.
+//! This server only remembers which tickets it has handed out, so a new leader, or the new owner of
+//! a bucket of keys, needs nothing from the old one.
 
 use super::batches::{BatchSizes, send_task};
 use super::declarations::Declarations;

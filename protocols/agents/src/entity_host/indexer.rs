@@ -1,9 +1,9 @@
 //! Logs commands until the buckets of the shards that this server [executes](super::executors) have
 //! the declared indexes.
 //!
-//! It compares the two once a *sweep*, which is a second, and remembers nothing of what it has logged.
-//! So it also mends a bucket that a restore or a move has brought. It includes the buckets that have
-//! had no call yet, whose first state is then indexed as it is committed.
+//! It compares the two on every sweep, and remembers nothing of what it has logged. So it also
+//! mends a bucket that a restore or a move has brought. It includes the buckets that have had no
+//! call yet, whose first state is then indexed as it is committed.
 
 use super::declarations::Declarations;
 use super::executors::Executors;

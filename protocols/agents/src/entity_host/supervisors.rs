@@ -1,4 +1,4 @@
-//! Tracks this server's *supervisors*, the clients that run entities' handlers, and their tasks.
+//! Tracks this server's supervisors and their tasks.
 
 use super::batches::{Entity, entity_of};
 use crate::agent::BucketAddress;

@@ -1,8 +1,6 @@
 //! Lists a grid's outstanding work and the replica groups that it needs, for liveness checks.
 //!
-//! A *step* is the number that the caller gave to an event. The *table of agents* is the versioned
-//! cluster metadata, which the *metadata agent* replicates. *Log time* is a group's replicated
-//! clock: the timestamps that its leader puts into the log.
+//! A *step* is the number that the caller gave to an event.
 
 use super::{Group, History, Reference, ServerRun, Unfinished, echo};
 use crate::agent::BucketAddress;

@@ -1,7 +1,7 @@
 //! A replica's part in a backup or restore.
 //!
 //! For a backup, the leader *pauses*: it stops proposing while the leaders of all replica groups
-//! copy their states. The *coordinator* is the server whose client asked for the backup or restore.
+//! copy their states.
 
 use super::{Log, Replica, ReplicaEnv};
 use crate::message::{Entry, Step};

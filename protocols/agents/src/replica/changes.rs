@@ -1,8 +1,7 @@
 //! Reconfiguration of one group: its leader changes the voters and sends key buckets to other
 //! groups, until the group matches its [assignment](crate::settings::Assignment).
 //!
-//! The assignment is the group's part of the *table*, the versioned cluster metadata. A *bucket* is
-//! the unit in which a sharded agent's state moves, and its *move number* grows with each move.
+//! The assignment is the group's part of the table.
 
 use super::{Log, Outputs, RESEND_TIMEOUT, Replica, ReplicaEnv, ToReplica, send};
 use crate::codec::CHUNK_SIZE;

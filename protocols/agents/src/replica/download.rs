@@ -1,11 +1,10 @@
-//! Receives a peer's snapshot. As each chunk arrives, it is written to a *checkpoint*: a snapshot
-//! in the server's write-ahead log, the *journal*. From version 2 of the servers' message format
-//! on, the new state is also restored while the chunks arrive. The old state stays in use until the
-//! last chunk, since the transfer may fail.
+//! Receives a peer's snapshot. As each chunk arrives, it is written to a checkpoint. From version 2
+//! of the servers' message format on, the new state is also restored while the chunks arrive. The
+//! old state stays in use until the last chunk, since the transfer may fail.
 //!
 //! The peer sends an *answer* to each request: some chunks, then a `Tip`, the message that ends a
-//! catch-up response. A large download needs a *permit*, which limits how many a server runs at a
-//! time. A download has a *backlog* while bytes have arrived that are not restored yet.
+//! catch-up response. A large download needs a permit (see `transfer.rs`). A download has a
+//! *backlog* while bytes have arrived that are not restored yet.
 
 use super::restoring::Restoring;
 use super::transfer::TRANSFER_TIMEOUT;

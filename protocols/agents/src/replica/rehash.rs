@@ -1,10 +1,9 @@
 //! Detects the end of a sharded store's key migration (`state/rehash.rs`).
 //!
-//! A *bucket* is the part of the store to which a key hashes. It is *clean* once it has handed over
-//! all keys that belong elsewhere. A leader sends a [`Probe`] that lists all buckets to the store's
-//! first bucket. Each leader that receives the probe removes its own buckets if they are clean, and
-//! forwards it to the next bucket on the list. The empty probe returns to its sender, which logs it
-//! to end the migration.
+//! A bucket is clean once it has handed over all keys that belong elsewhere. A leader sends a
+//! [`Probe`] that lists all buckets to the store's first bucket. Each leader that receives the
+//! probe removes its own buckets if they are clean, and forwards it to the next bucket on the list.
+//! The empty probe returns to its sender, which logs it to end the migration.
 //!
 //! Clean buckets stay clean. So probes may safely be lost, duplicated or handled by a deposed
 //! leader, and buckets may move meanwhile.

@@ -1,9 +1,8 @@
 //! Restores a replica's state from the chunks of a snapshot, which a peer or the server's
 //! write-ahead log supplies.
 //!
-//! A snapshot is either a *stream*, which can be restored while it arrives, or must be read as a
-//! whole. A stream starts with `MAGIC` and an *outline*: everything except the agent's own data in
-//! each key bucket.
+//! A streamed snapshot can be restored while it arrives; any other must be read as a whole. A
+//! stream starts with `MAGIC` and an outline (see `state/stream.rs`).
 
 use super::ReplicaEnv;
 use crate::codec::Read;

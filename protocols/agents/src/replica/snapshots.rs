@@ -1,7 +1,6 @@
-//! A replica's *checkpoints*: its snapshots in the *journal*, the server's write-ahead log. They
-//! are written in chunks, so that the server stays responsive, and restored at startup. This file
-//! also has the code that checkpoints share with snapshots sent to peers (*uploads*) and received
-//! from them (*downloads*).
+//! A replica's checkpoints. They are written in chunks, so that the server stays responsive, and
+//! restored at startup. This file also has the code that checkpoints share with uploads and
+//! downloads.
 
 use super::restoring::{Header, Restoring};
 use super::transfer::{Snapshot, Source, TransferLimits};

@@ -1,8 +1,7 @@
 //! What the transfers of snapshots have in common: to peers (*uploads*), from peers (*downloads*),
 //! and to the journal.
 //!
-//! A snapshot is a *stream* if it is serialized only as far as it is consumed. A large transfer
-//! between peers needs a *permit*, which limits how many a server runs at a time.
+//! A large transfer between peers needs a *permit*, which limits how many a server runs at a time.
 //!
 //! A server sends at most two snapshots above 512 KiB at a time, and receives at most two. The
 //! repair of a diverged replica counts only at the sender. The sender keeps the writes that arrive

@@ -1,6 +1,5 @@
 //! The built-in types in groups of one replica, on a network that loses and reorders. Unlike the
-//! simulator, these tests choose when each group changes its *format*, the version of the rules by
-//! which it applies its log.
+//! simulator, these tests choose when each group changes its format.
 
 use super::{Outputs, Replica, ReplicaEnv};
 use crate::agent::{Address, Origin};

@@ -1,12 +1,12 @@
 //! Sends snapshots to peers that need slots which the log no longer has.
 //!
-//! Each request of the peer gets an *answer*: some chunks, then a `Tip`, the message that ends a
-//! catch-up response. A snapshot in the *stream* format is serialized only as far as it is sent. No
+//! Each request of the peer gets an answer: some chunks, then a `Tip`, the message that ends a
+//! catch-up response. A snapshot in the stream format is serialized only as far as it is sent. No
 //! chunk is lost while the replicas stay connected, so a stream's chunks are neither kept nor
 //! repeated. The log after the snapshot is kept until the peer has fetched that too; otherwise a
 //! group under constant writes would send one snapshot after the other.
 //!
-//! A large upload needs a *permit*, which limits how many a server runs at a time.
+//! A large upload needs a permit (see `transfer.rs`).
 
 use super::transfer::{Snapshot, Source, TRANSFER_TIMEOUT};
 use super::{Outputs, Replica, ReplicaEnv, ToReplica, ToStore, encode, send};

@@ -1,8 +1,8 @@
 //! Keeps a connection's requests in order when one of them takes two steps.
 //!
-//! A sharded store hashes its keys to *buckets*. While the store migrates to another way of
-//! hashing, a request may be forwarded from its key's old bucket to the new one, and later requests
-//! could overtake it. So such a request must be the only one in flight on its connection.
+//! While a sharded store migrates to another way of hashing, a request may be forwarded from its
+//! key's old bucket to the new one, and later requests could overtake it. So such a request must be
+//! the only one in flight on its connection.
 //!
 //! One bucket of an agent issues the ids of client sessions, and other shards can't tell whether an
 //! id was ever issued. So a request with an id that is new to this server waits until the issuing

@@ -1,12 +1,11 @@
 //! The open requests of one connection. Replies carry no request id, so they leave in request
 //! order.
 //!
-//! A request is *deferred* if its agent has handled it without answering, and has kept the sender's
-//! address. Nobody can tell whether an answer will follow, so the request keeps its position for as
-//! long as that harms nobody: a long poll may last for hours. It times out only if it holds back a
-//! later reply, or the connection's input.
+//! Nobody can tell whether a deferred request will be answered, so the request keeps its position
+//! for as long as that harms nobody: a long poll may last for hours. It times out only if it holds
+//! back a later reply, or the connection's input.
 //!
-//! A *tick* is one period of the server's timer, and is the unit in which these timeouts count.
+//! These timeouts are counted in ticks.
 
 use crate::reply::{Reply, Style};
 use crate::window::find;

@@ -1,7 +1,5 @@
 //! Tells the repair of [chains](crate::table::Chain) which servers are up and which replicas have
 //! caught up. The metadata agent's leader chooses each chain's members from this.
-//!
-//! The *metadata agent* is the replicated state machine that stores the cluster's configuration.
 
 use super::groups::Groups;
 use super::peers::Peers;

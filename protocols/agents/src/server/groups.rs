@@ -1,8 +1,8 @@
 //! The replica groups as this server knows them, and its own replicas of them.
 //!
-//! A *group* is the replicas of one shard, which share a log. Its *index* is its position in the
-//! directory, and changes with the table of agents. Whoever gives a replica input marks its group
-//! as *dirty*, and the server runs it before the current flush ends.
+//! A group's *index* is its position in the directory, and changes with the table of agents.
+//! Whoever gives a replica input marks its group as *dirty*, and the server runs it before the
+//! current flush ends.
 
 mod disk;
 mod isolation;

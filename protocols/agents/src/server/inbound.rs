@@ -1,6 +1,4 @@
 //! Passes what arrives from peers and replicas to the part of the server that handles it.
-//!
-//! A *frame* is a batch of encoded messages, each of which is an *item*.
 
 use super::backup::{Call, read_outcome};
 use super::clients::EXTRA_ANSWER;

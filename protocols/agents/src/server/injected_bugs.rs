@@ -1,10 +1,7 @@
 //! Injected bugs, which test that the simulator's checkers find real ones. [`Flawed`] wraps the
 //! production server, and corrupts its input or state to break one rule.
 //!
-//! The bugs' descriptions use these terms. A *bucket* is one instance of an agent's state, and
-//! moves between shards as a unit. *Log time* is the clock that the timestamps in a log define. An
-//! *incarnation* is one run of a server's process. The *table* is the cluster metadata, which the
-//! *metadata agent* replicates. A *checkpoint* is a snapshot in the write-ahead log.
+//! The bugs' descriptions use these terms.
 
 mod changes;
 mod reads;

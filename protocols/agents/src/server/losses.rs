@@ -4,9 +4,9 @@
 //! Bootstrapping a log needs promises from all initial voters, so a voter with its original disk
 //! knows whether the group has run before. A server on a *replacement* disk can't know, and
 //! therefore never leads the empty log of a group that is older than that disk. Before it runs any
-//! agent, a server registers its disk with the *metadata agent*, which replicates the *table* that
-//! places all replicas. That agent replies whether the disk is a replacement. Earlier releases
-//! registered no disks, so for theirs the server relies on its peers' rollback detection.
+//! agent, a server registers its disk with the metadata agent. That agent replies whether the disk
+//! is a replacement. Earlier releases registered no disks, so for theirs the server relies on its
+//! peers' rollback detection.
 //!
 //! A replica is *stranded* if too few of the voters that it knows still have their disks. One
 //! stranded replica may just have an outdated voter set. But if all replicas of a group are

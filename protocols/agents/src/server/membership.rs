@@ -1,9 +1,8 @@
 //! Servers that join the grid, leave it, or are down during a reconfiguration.
 //!
-//! A server's configuration file says which peers it can reach. The *table of agents*, the cluster
-//! metadata that the *metadata agent* replicates, says which servers get replicas. Quorums depend
-//! on the table alone, so servers work together even if their files list different numbers of
-//! servers, and each can get a new file at its own time.
+//! A server's configuration file says which peers it can reach. The table says which servers get
+//! replicas. Quorums depend on the table alone, so servers work together even if their files list
+//! different numbers of servers, and each can get a new file at its own time.
 
 use super::groups::Groups;
 use super::peers::{Peer, Peers};

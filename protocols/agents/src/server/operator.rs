@@ -1,8 +1,6 @@
 //! The administrative `@grid` commands, which inspect and reconfigure the agents.
 //!
-//! The *table* is the versioned cluster metadata, which lists the agents and places their replicas.
-//! A *group* is the replicas of one shard. It is *lost* if too few of its voters still have their
-//! disks.
+//! A group is lost if too few of its voters still have their disks.
 
 use super::groups::Groups;
 use super::losses::Losses;

@@ -1,8 +1,7 @@
 //! This server's sessions with its peers: what each has announced, and what waits to be sent to it.
 //!
-//! A *session* lasts while two servers are connected, by a link or by a tunnel through other
-//! servers, and begins with a handshake, the *hello*. [`Peers`] hides the difference from senders,
-//! and knows nothing of replicas or clients.
+//! [`Peers`] hides from senders whether a session uses a link or a tunnel, and knows nothing of
+//! replicas or clients.
 
 mod links;
 mod tunnels;

@@ -1,10 +1,9 @@
-//! Restores the replicas of key-value stores while the *journal*, the write-ahead log that all
-//! replicas share, is still being read at startup.
+//! Restores the replicas of key-value stores while the journal is still being read at startup.
 //!
 //! The journal can be four times as large as the states, so buffering it would take much memory.
-//! Instead, a store's replica is created as soon as its *checkpoint* (a snapshot in the journal)
-//! and a *table of agents* (the cluster metadata) have been read, and applies each later record at
-//! once. A later checkpoint of a slot that the replica has reached adds nothing, and is skipped.
+//! Instead, a store's replica is created as soon as its checkpoint and a table have been read, and
+//! applies each later record immediately. A later checkpoint of a slot that the replica has reached
+//! adds nothing, and is skipped.
 //!
 //! Other agent types wait for the end of the journal. Their handlers may have changed, and must not
 //! run on a log that a later checkpoint replaces.

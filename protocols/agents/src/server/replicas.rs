@@ -1,6 +1,4 @@
 //! Runs the local replicas, carries out their outputs, and retransmits when a route has changed.
-//!
-//! A *group* is the replicas of one shard, which share a log.
 
 use super::Agents;
 use super::peers::FRAME;

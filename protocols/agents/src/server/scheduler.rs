@@ -1,7 +1,4 @@
 //! Works off the pending envelopes and replicas after each batch of input, and runs the tick.
-//!
-//! An *envelope* is a message that waits to be routed to a leader or a client's server. The *tick*
-//! is the periodic timer that drives elections, retransmissions and timeouts.
 
 use super::Agents;
 use super::clients::NO_ANSWER;

@@ -1,9 +1,8 @@
 //! Graceful shutdown. The server hands over its leaderships and checkpoints its user-defined
 //! agents, so that the next program, whose handlers may have changed, has no log to replay.
 //!
-//! A *checkpoint* is a snapshot in the *journal*, the write-ahead log that all replicas of the
-//! server share. A replica *diverges* if it computes other results than the log's checksums record,
-//! and is *repaired* with a peer's snapshot.
+//! A replica *diverges* if it computes other results than the log's checksums record, and is
+//! *repaired* with a peer's snapshot.
 
 use super::groups::Groups;
 use super::setup::TICK;

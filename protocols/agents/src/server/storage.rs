@@ -1,7 +1,6 @@
 //! Writes the replicas' records to the journal, and paces their checkpoints and snapshots.
 //!
-//! The *journal* is the write-ahead log that all replicas of a server share, and a *checkpoint* is
-//! a snapshot in it. The journal also holds the *table of agents*, the cluster metadata.
+//! The journal also holds the table.
 
 use super::groups::{Groups, MAX_STEP, OwnDisk, owner};
 use super::peers::Peers;

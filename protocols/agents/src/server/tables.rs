@@ -1,9 +1,5 @@
-//! Makes all parts of the server follow the *table of agents*, the cluster metadata that lists the
-//! agents and places their replicas: the stored table at startup, and then each committed version.
-//!
-//! The *journal* is the write-ahead log that all local replicas share. A server *registers* the id
-//! of its disk with the *metadata agent*, which commits the versions. A table version's *step* is
-//! what a group must do before the reconfiguration can advance.
+//! Makes all parts of the server follow the table: the stored version at startup, and then each
+//! committed version.
 
 use super::Agents;
 use super::groups::{OwnDisk, owner};

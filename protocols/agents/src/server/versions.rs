@@ -1,14 +1,8 @@
-//! Passes on the versions of the *table of agents*, the cluster metadata that lists the agents and
-//! places the replicas of their groups, and decides when the next version is due.
+//! Passes on the versions of the table, and decides when the next version is due.
 //!
 //! Each server stores every committed version that it learns, and forwards it to peers with an
 //! older one. So while the metadata agent, which commits the versions, is unavailable, agents keep
 //! running and only reconfiguration stops.
-//!
-//! The *journal* is the write-ahead log that all local replicas share. A *hello* is the handshake
-//! in which a server describes itself to a peer. A server *registers* the id of its disk with the
-//! metadata agent, which can then tell when the disk was replaced. A table version's *step* is what
-//! a group must do before the reconfiguration can advance.
 
 use super::chains::Members;
 use super::groups::{Groups, OwnDisk};

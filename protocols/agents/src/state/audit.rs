@@ -1,8 +1,7 @@
 //! Checksums in the log, by which a replica notices that it has diverged.
 //!
-//! Every *value*, the contents of one log slot, carries the checksum of the preceding log, as its
-//! leader expected it. That is enough for the built-in types, whose behaviour changes only with the
-//! [`Format`].
+//! Every value carries the checksum of the preceding log, as its leader expected it. That is enough
+//! for the built-in types, whose behaviour changes only with the [`Format`].
 //!
 //! A user's handler may be nondeterministic, or may have changed in a deploy. So the replies and
 //! messages that a value causes are held back as a [`Batch`], until the leader's checksum of them,

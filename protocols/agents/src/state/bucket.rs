@@ -1,4 +1,4 @@
-//! A *bucket* is one instance of an agent's state, with what it has received and has yet to send.
+//! A bucket: its state, what it has received, and what it has yet to send.
 
 use super::scope::Scope;
 use super::stop::Stop;

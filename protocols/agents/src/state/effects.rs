@@ -1,4 +1,4 @@
-//! What applying one *value*, the contents of a log slot, causes outside the group's state.
+//! What applying one value causes outside the group's state.
 
 use super::backlog::ReplySizes;
 use super::garbage::Garbage;

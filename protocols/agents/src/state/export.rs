@@ -1,8 +1,7 @@
 //! Turns a copy of a group's state into the records of a backup, a little at a time.
 //!
-//! A *group* is the replicas of one shard. Its state consists of *buckets*, each an instance of the
-//! agent's state with its timers and message streams. A *part* is a batch of records that is sent
-//! to the client at once.
+//! The state consists of buckets, each with its timers and message streams. A *part* is a batch of
+//! records that is sent to the client at once.
 
 use super::effects::Batch;
 use super::{Effects, Garbage, Packed, Scope, State, Stop, bucket_address};

@@ -5,8 +5,7 @@
 //! The clients of each server have a mailbox, and all agents share one. A leader admits nothing for
 //! a mailbox that is full, so further messages stay with their senders.
 //!
-//! A *value* is the contents of one log slot, and a *batch* is consecutive messages from one sender
-//! that are logged as one entry.
+//! A *batch* is consecutive messages from one sender that are logged as one entry.
 
 use super::backlog::{ReplySizes, timer_size};
 use super::turn::Source;

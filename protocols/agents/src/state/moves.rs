@@ -1,5 +1,4 @@
-//! Moves key buckets between groups during resharding. A *bucket* is one instance of a sharded
-//! agent's state, and a *group* is the replicas of one shard. A group's *assignment* is the logged
+//! Moves key buckets between groups during resharding. A group's *assignment* is the logged
 //! configuration that says which group should hold each bucket.
 //!
 //! The source group stops handling a bucket's messages at one position of its log. It keeps the

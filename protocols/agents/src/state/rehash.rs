@@ -1,10 +1,6 @@
 //! Migrates a sharded [`Store`] from hashing keys as they are written (format 0) to hashing their
 //! [canonical spelling](Respelled).
 //!
-//! A *bucket* is the instance of the store to which a key hashes, and a *group* is the replicas of
-//! one shard, which hold some buckets. A *format* is a version of the rules by which a log is
-//! applied.
-//!
 //! 1. When a group's log switches to format 1, the group stops accepting requests and moving
 //!    buckets away. Senders keep and repeat their requests, as when a bucket moves.
 //! 2. Its buckets send each misplaced key-value pair to the right bucket. These are messages

@@ -1,5 +1,5 @@
-//! Loads a backup into an empty replica group through its log. The backup consists of *buckets*:
-//! instances of the agent's state, each with a clock, timers and numbered message streams.
+//! Loads a backup into an empty replica group through its log. The backup consists of buckets, each
+//! with a clock, timers and numbered message streams.
 //!
 //! From [`Action::Begin`] to [`Action::Finish`] the group refuses clients, exchanges no messages or
 //! buckets, and its buckets' clocks stand still. So another attempt can load the group again from

@@ -1,6 +1,5 @@
 //! Client sessions, with which a request that is retried at any server takes effect once. Each
-//! replica *group*, which is one shard, has its own table of sessions. The group holds *buckets*:
-//! the instances of the agent's state to which keys are hashed.
+//! group has its own table of sessions.
 //!
 //! Bucket 0 of an agent issues the ids, in ascending order. An id is valid on all shards, and each
 //! shard adds the session to its table at the first request. To tell a new session from one that it
@@ -9,9 +8,6 @@
 //! A retry has the same key as the original request, and so reaches the same bucket. When that
 //! bucket moves, its new group must know all requests that the bucket has applied, so a
 //! [`Handover`] travels with it.
-//!
-//! A request is *deferred* if the agent has handled it without answering, and has kept the sender's
-//! address to answer later.
 
 mod handover;
 mod waiters;

@@ -1,5 +1,5 @@
 //! *Streams*: snapshots that are written and restored without ever being in memory as a whole. A
-//! snapshot has one instance of the agent's state for each key *bucket* of the replica.
+//! snapshot has one instance of the agent's state for each bucket of the replica.
 //!
 //! Before [`Format::V2`](crate::format::Format), each bucket's state follows its length, which is
 //! known only once all of it is serialized. A stream instead has [`MAGIC`], then the *outline*: a

@@ -1,8 +1,8 @@
 //! One turn of an agent: it handles a message, and its replies, messages and timers are carried
 //! out.
 //!
-//! A turn runs in one *bucket*, an instance of the agent's state. The bucket's *outbox* keeps its
-//! outgoing messages until they are acknowledged.
+//! A turn runs in one bucket. The bucket's *outbox* keeps its outgoing messages until they are
+//! acknowledged.
 
 use super::backlog::timer_size;
 use super::marks::marks;

@@ -1,6 +1,4 @@
 //! Serializes a point-in-time snapshot of a group's state in chunks.
-//!
-//! A *bucket* is one instance of an agent's state. A sharded agent divides its keys among many.
 
 use super::stream::StreamWriter;
 use crate::agent_type::AnyAgent;

@@ -7,8 +7,6 @@
 //!
 //! Bootstrapping a log needs all initial voters. So a new group, which has no data yet, is replaced
 //! by one that starts with the voters that are up, and adds the others before it gets data.
-//!
-//! The *table* is the versioned cluster metadata, and a *group* is the replicas that share one log.
 
 use super::{Group, GroupId, Stage, Table};
 use alloc::collections::{BTreeMap, BTreeSet};

@@ -1,6 +1,6 @@
-//! Changes the *table*, the versioned cluster metadata, so that agents have the ids that they have
-//! in a backup. An id depends on when the agent was added, and states and messages contain it in
-//! addresses, where a restore could not rewrite it.
+//! Changes the table so that agents have the ids that they have in a backup. An id depends on when
+//! the agent was added, and states and messages contain it in addresses, where a restore could not
+//! rewrite it.
 
 use super::{Table, TableEntry};
 use crate::backup_format::Manifest;

@@ -1,5 +1,5 @@
-//! Chain replication (van Renesse and Schneider, OSDI 2004), with the metadata agent, which
-//! replicates the *table* that places all replicas, as the configuration manager.
+//! Chain replication (van Renesse and Schneider, OSDI 2004), with the metadata agent as the
+//! configuration manager.
 //!
 //! The head of a chain proposes values, each replica passes them on to the next, and a value is
 //! decided once all members have stored it. So any one complete member (see below) has every

@@ -1,6 +1,4 @@
-//! Validates a reconfiguration, and computes the version of the *table*, the cluster metadata, for
-//! each of its stages. A *group* is the replicas of one shard, and a *bucket* is the unit in which
-//! a sharded agent's keys are assigned to shards.
+//! Validates a reconfiguration, and computes the version of the table for each of its stages.
 
 use super::placement::{place_replicas, same, table_spec};
 use super::{Group, GroupId, ReplicaHost, Stage, Table, TableEntry};

@@ -1,5 +1,4 @@
-//! Chooses the servers for the replicas of each shard, and for those of the *metadata agent*, which
-//! replicates the cluster metadata.
+//! Chooses the servers for the replicas of each shard, and for those of the metadata agent.
 //!
 //! A *zone* is a failure domain. `zones` has the zone of each server by server id, and a server
 //! whose zone is empty counts as a zone of its own.

@@ -1,7 +1,7 @@
-//! The metadata agent: a compare-and-set register for the *table of agents*, the versioned cluster
-//! metadata. It accepts a proposed table only if that has the next version number.
+//! The metadata agent: a compare-and-set register for the table. It accepts a proposed table only
+//! if that has the next version number.
 //!
-//! Servers also *register* the ids of their disks here, so that a server can learn that its disk
+//! Servers also register the ids of their disks here, so that a server can learn that its disk
 //! replaces an earlier one.
 
 use crate::agent::{Agent, Turn};

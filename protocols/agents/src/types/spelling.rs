@@ -1,5 +1,4 @@
-//! The canonical spelling of a store's key, whose hash selects the key's *bucket*, the part of a
-//! sharded store that holds it.
+//! The canonical spelling of a store's key, whose hash selects the key's bucket.
 //!
 //! `a/b`, `a%2fb` and `a%2Fb` are one key. The canonical spelling is the one that `scan` prints:
 //! lowercase `%xx` for `%`, spaces, control characters and invalid UTF-8, and nothing else escaped.

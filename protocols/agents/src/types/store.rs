@@ -1,8 +1,6 @@
 //! Adapts implementations of `StateMachine`, such as the key-value store, to run as agents.
 //!
-//! A *turn* is the handling of one message. A sharded store hashes its keys to *buckets*, each with
-//! its own instance of the store. A *format* is a version of the rules by which agents apply their
-//! logs.
+//! A sharded store hashes its keys to buckets, each with its own instance of the store.
 
 use crate::agent::{Agent, Key, Output, Turn};
 use crate::keys::bucket_of;

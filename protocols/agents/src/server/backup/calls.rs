@@ -1,8 +1,7 @@
 //! The calls that the coordinator of a backup or restore makes to replicas.
 //!
-//! The *coordinator* is the server whose client asked for the backup or restore. It makes calls in
-//! *rounds*, and starts the next round when all calls have succeeded. A *group* is the replicas of
-//! one shard. A replica keeps a *copy* of its state for the backup, and the copy's *inventory*
+//! The coordinator makes calls in *rounds*, and starts the next round when all calls have
+//! succeeded. A replica keeps a *copy* of its state for the backup, and the copy's *inventory*
 //! lists the key buckets in it.
 
 use super::requests::Failure;

@@ -1,8 +1,7 @@
 //! Carries out the calls of the servers that coordinate a backup or restore.
 //!
-//! For a backup, the leader of each replica *group* pauses its proposals and keeps a copy of its
-//! state, which the coordinator then reads. The *table of agents* is the versioned cluster
-//! metadata, which lists the groups.
+//! For a backup, the leader of each replica group pauses its proposals and keeps a copy of its
+//! state, which the coordinator then reads.
 
 use super::calls::{Call, Declined, Outcome};
 use crate::backup_format::MAX_PART;

@@ -1,8 +1,5 @@
 //! Routes clients' requests to a sharded store while the grid is still in format 0, which hashes
 //! keys as they are written rather than in their canonical spelling.
-//!
-//! A *format* is a version of the rules by which logs are applied, and a *bucket* is the part of
-//! the store to which a key hashes.
 
 use super::Clients;
 use crate::agent::BucketAddress;

@@ -1,7 +1,6 @@
 //! Parses and authorizes a client's request, and submits it to its agent.
 //!
-//! A request is a line of text or a length-prefixed *frame*. A *store* is an agent of the key-value
-//! type. In a client *session*, a retried request takes effect only once.
+//! A request is a line of text or a length-prefixed frame.
 
 use super::Clients;
 use crate::agent::{BucketAddress, Key};

@@ -1,7 +1,6 @@
 //! Isolates an agent that can't run: the server keeps its data, and continues to serve the others.
 //!
-//! A replica that is not started is *parked*. Its records stay in the *journal*, the write-ahead
-//! log that all replicas of the server share.
+//! A replica that is not started is *parked*. Its records stay in the journal.
 
 use super::{Groups, owner};
 use crate::event::{AgentsEvent, Cx};

@@ -1,9 +1,5 @@
 //! Routes envelopes to the leader of the group that holds their key bucket, and announces leaders
 //! and bucket moves to peers.
-//!
-//! An *envelope* is a message with its destination, an *endpoint*: a server, a replica group, or a
-//! bucket. A *bucket* is one instance of an agent's state, and its *move number* grows each time
-//! that it moves to another group.
 
 use super::Groups;
 use crate::agent::BucketAddress;

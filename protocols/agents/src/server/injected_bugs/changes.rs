@@ -1,6 +1,4 @@
 //! Injected bugs in reconfiguration: bucket moves, voter changes and type upgrades.
-//!
-//! A *bucket* is one instance of an agent's state. A sharded agent divides its keys among many.
 
 use super::{Defect, Flaw, Flawed};
 use crate::envelope::{Content, Envelope};

@@ -1,9 +1,7 @@
 //! Flow control towards peers: what goes onto a link at once, and what waits in its
 //! [backlog](crate::backlog).
 //!
-//! An *item* is one encoded message to a peer, and a *frame* is the items that are sent together.
-//! The backlog has a queue, or *lane*, for each agent's *envelopes*: the messages that servers
-//! forward to a leader or a client's server. A *hello* is the handshake between two servers.
+//! The backlog has a queue, or *lane*, for each agent's envelopes.
 
 use super::Peers;
 use crate::backlog::{Lane, Request};

@@ -1,7 +1,6 @@
-//! The retries that wait for an agent's answer to a *deferred* request: one that the agent has
-//! handled, and may answer later. The agent knows only the first attempt's address. Retries are
-//! kept apart from their client session, which may go on to a later request or expire before the
-//! answer comes.
+//! The retries that wait for an agent's answer to a deferred request. The agent knows only the
+//! first attempt's address. Retries are kept apart from their client session, which may go on to a
+//! later request or expire before the answer comes.
 
 use crate::agent::{Address, Origin};
 use crate::codec::{Read, Write};

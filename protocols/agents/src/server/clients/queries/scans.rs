@@ -1,6 +1,5 @@
-//! Scans a sharded key-value store. Its keys are hashed to *buckets*, each of which one replica
-//! group holds. The server asks each group for a page of the keys in its buckets, and merges the
-//! pages.
+//! Scans a sharded key-value store. Its keys are hashed to buckets, each of which one replica group
+//! holds. The server asks each group for a page of the keys in its buckets, and merges the pages.
 //!
 //! Every bucket is read exactly once, after a read index of the group that holds it. A bucket that
 //! is moving is asked for again. So each key is read linearizably, but not all at the same moment.
