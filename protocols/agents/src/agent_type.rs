@@ -76,7 +76,7 @@ pub struct AgentType {
     /// See [`Agent::ATTRIBUTES`].
     pub attributes: &'static [&'static str],
     /// Whether this crate provides the type. Built-in types are deterministic and change their
-    /// behaviour only with the [`Format`], so their outputs need no checksums.
+    /// behaviour only with the format, so their outputs need no checksums.
     pub(crate) is_built_in: bool,
     pub(crate) counts_ids_from_zero: bool,
     pub(crate) guard: Option<Guard>,
