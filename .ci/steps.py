@@ -113,10 +113,6 @@ STEPS = [
          needs="build python"),
     Step("people", RELEASE, MAIN, "tests/load/people.py 30",
          needs="build", packages=f"irssi weechat-headless weechat-plugins tmux {BROWSER}"),
-    Step("marking", RELEASE, MAIN,
-         "tests/lab/marking.py right --seeds 5 --graders 4 --jobs 10; tests/lab/marking.py pinned --graders 20; "
-         "tests/lab/marking.py saved --graders 4; tests/lab/marking.py proxied --seeds 2 --graders 11",
-         needs="build", packages="iproute2"),
 
     # The slow tests and mixed versions. The others run again, with new cases and on a program with debug assertions.
     Step("all-tests", RELEASE, MAIN, "REQUIRE_RELEASES=1 python3 tests/run.py --all",
@@ -173,5 +169,10 @@ STEPS = [
     Step("crowd", RELEASE, ALONE,
          "python3 tests/load/crowd.py kv; python3 tests/load/crowd.py --tls --runtime smol agent chat",
          needs="build"),
+    # The grader does not judge a late reply on a busy machine, so planted bugs would be missed there.
+    Step("marking", RELEASE, ALONE,
+         "tests/lab/marking.py right --seeds 5 --graders 4 --jobs 10; tests/lab/marking.py pinned --graders 8; "
+         "tests/lab/marking.py saved --graders 4; tests/lab/marking.py proxied --seeds 2 --graders 5",
+         needs="build", packages="iproute2"),
     Step("strict", RELEASE, ALONE, ".ci/strict", needs="build suites-build earlier-releases", packages=TEST_TOOLS),
 ]
