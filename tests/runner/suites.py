@@ -29,6 +29,7 @@ SMOKE = {
     "lab/std": [f"--case={case}" for case in LAB_CASES],
     "released": ["stored_files"],
     "runner/ci": [],
+    "runner/import_cycles": [],
     "runner/runner": [],
     "store/conformance": ["-k", "TestAgentPython"],
 }
