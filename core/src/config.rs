@@ -279,7 +279,7 @@ pub struct Limits {
     /// At the limit, accepting pauses until one of them identifies itself, closes, or is evicted
     /// after [`GRACE`] of silence. A higher limit absorbs larger bursts of connections, but lets a
     /// flood hold more descriptors and memory. Unless the limit is below its default, the listener
-    /// for clients admits one more such connection for each free connection slot.
+    /// for clients admits one more unidentified connection for each free connection slot.
     pub unidentified: usize,
     /// The maximum number of clients served concurrently, that is, the number of connection slots.
     /// (The labs call a client a *master*.) Defaults to 16,384, and can be up to 65,536.
@@ -308,9 +308,9 @@ pub struct Limits {
     /// The maximum number of bytes queued for one peer, not counting a single message that alone
     /// exceeds the limit. Defaults to 32 MiB, and must be at least `high_water`.
     ///
-    /// A peer that lags further is disconnected, and may reconnect. The limit also bounds the
-    /// broadcasts retained for resending, so a higher value bridges longer outages without loss, at
-    /// the cost of memory.
+    /// A peer whose queue exceeds the limit is disconnected, and may reconnect. The limit also
+    /// bounds the broadcasts retained for resending, so a higher value bridges longer outages
+    /// without loss, at the cost of memory.
     pub lag: usize,
     /// How many bytes of replies may be queued for a client before the server stops reading its
     /// requests. Defaults to 256 KiB.
@@ -323,9 +323,9 @@ pub struct Limits {
     /// The maximum number of bytes queued for a subscribed client, not counting a single line that
     /// alone exceeds the limit. Defaults to 8 MiB.
     ///
-    /// A subscriber that lags further is disconnected, so that it never slows the server down. A
-    /// higher limit tolerates longer pauses, but costs up to this much memory per subscriber. The
-    /// memory budget for all clients may disconnect a subscriber earlier.
+    /// A subscriber whose queue exceeds the limit is disconnected, so that it never slows the
+    /// server down. A higher limit tolerates longer pauses, but costs up to this much memory per
+    /// subscriber. The memory budget for all clients may disconnect a subscriber earlier.
     pub watch: usize,
 }
 

@@ -174,9 +174,9 @@ impl<P: Protocol> Node<P> {
     /// bytes. Must be called before the node starts. The default is 256 MiB, or four times the
     /// largest buffer that [`Limits`] allow one client, if that is more.
     ///
-    /// Above a quarter of the budget, clients with large requests or unread replies are paused. The
-    /// clients that use the most memory are closed if the budget is exceeded, or if unsent replies
-    /// take half of the budget for a second.
+    /// Above a quarter of the budget, the node stops reading from clients with large requests or
+    /// unread replies. The clients that use the most memory are closed if the budget is exceeded,
+    /// or if unsent replies take half of the budget for a second.
     ///
     /// # Errors
     /// [`ConfigError::Limit`] if the budget has no room for four requests of the maximum size.

@@ -313,8 +313,8 @@ pub trait Protocol: Sized {
     /// that began the session. If the peer sends no `hello`, the call happens when its next line
     /// arrives.
     ///
-    /// Until this call, the peer is treated as version 0, which is always safe. Send any initial
-    /// messages that need a newer version from here.
+    /// Until this method is called, the peer is treated as version 0, which is always safe. Send
+    /// any initial messages that need a newer version from here.
     fn peer_version(&mut self, cx: &mut Context<'_, Self::Event>, peer: u32, version: u32) {
         let _ = (cx, peer, version);
     }
@@ -645,7 +645,7 @@ pub struct Context<'a, E> {
 }
 
 impl<E> Context<'_, E> {
-    /// Returns the time of the call.
+    /// Returns the time of the event that the protocol is handling.
     #[must_use]
     pub const fn now(&self) -> Instant {
         self.out.now
@@ -810,13 +810,14 @@ impl<E> Context<'_, E> {
     /// returned, with a `conn` that belongs to no connection and must not be used as an index. If
     /// that handler returns an error, the node panics.
     ///
-    /// A flush follows the delivery, so `flush` must not send such a message unconditionally. The
-    /// message is dropped if the server [fails](Protocol::failed) first. It is dropped and counted
-    /// as missed if more than [`Limits::lag`] bytes of such messages are already held.
+    /// A flush follows the delivery, so `flush` must not send a message to this server
+    /// unconditionally. The message is dropped if the server [fails](Protocol::failed) first. It is
+    /// dropped and counted as missed if more than [`Limits::lag`] bytes of such messages are
+    /// already held.
     ///
     /// # Panics
-    /// As [`send`](Self::send), during this call. A protocol that resumes sessions may send only to
-    /// this server.
+    /// In the same cases as [`send`](Self::send), and immediately, even if the message is held. A
+    /// protocol that resumes sessions may send only to this server.
     pub fn send_when_durable(&mut self, peer: u32, body: &[u8]) {
         match self.barrier() {
             None if peer != self.id() => self.send(peer, body),
@@ -1089,10 +1090,11 @@ impl<E> Context<'_, E> {
         self.out.observe
     }
 
-    /// Starts a graceful shutdown of the node after this call, like a driver's
-    /// [`handle_shutdown`](chatroom_machine::Machine::handle_shutdown) but without a hand-over.
-    /// Everything queued so far is sent and stored, within [`SHUTDOWN`](crate::SHUTDOWN). Messages
-    /// still arrive until the node halts, and the protocol may ignore them.
+    /// Starts a graceful shutdown of the node when the protocol's current method returns, like a
+    /// driver's [`handle_shutdown`](chatroom_machine::Machine::handle_shutdown) but without a
+    /// [hand-over](Protocol::hand_over). Everything queued so far is sent and stored, within
+    /// [`SHUTDOWN`](crate::SHUTDOWN). Messages still arrive until the node halts, and the protocol
+    /// may ignore them.
     pub const fn shut_down(&mut self) {
         self.out.shutdown = true;
     }

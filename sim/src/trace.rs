@@ -73,12 +73,13 @@ pub struct Record {
     pub lane: Lane,
     /// The incarnation of the host.
     pub incarnation: Option<u32>,
-    /// The kind of event: `change`, `started`, `killed`, `crashed`, `done`, `failed`, `paused`,
-    /// `resumed`, `event`, `dialling`, `dial-failed`, `opened`, `refused`, `sent`, `received`,
-    /// `finished`, `broken`, `closed`, `left`, `over`, or a
-    /// [`DiskEvent::kind`](crate::observer::DiskEvent::kind); in recordings also `timeout`,
-    /// `shutdown`, `misuse`, `accept-failed`, `remotes`, `discard`, `reading`, `accepting`,
-    /// `record-end`.
+    /// The kind of event: `change`, `started`, `killed`, `crashed`, `done` (a graceful shutdown),
+    /// `failed` (halted by a disk failure), `paused`, `resumed`, `event` (emitted by a machine),
+    /// `dialling`, `dial-failed`, `opened`, `refused`, `sent`, `received`, `finished` (the other
+    /// side sends no more), `broken`, `closed`, `left` (a client closed its connection), `over`
+    /// (the end of the plan), or a [`DiskEvent::kind`](crate::observer::DiskEvent::kind).
+    /// Recordings of real servers also have `timeout`, `shutdown`, `misuse`, `accept-failed`,
+    /// `remotes` (the number of remotes to dial), `discard`, `reading`, `accepting`, `record-end`.
     pub kind: &'static str,
     /// The link that it concerns.
     pub link: Option<u64>,

@@ -53,9 +53,10 @@ impl<'a, E: Entity> Sent<'a, E> {
 
     /// Delivers the result to a handler of the sender: `.then(|result| Call::Paid { result, amount })`.
     ///
-    /// The handler must be listed in [`Entity::INTERNAL`] and have a field named `result`. The
-    /// closure runs immediately with a placeholder, so it should only build the variant. The
-    /// variant's other fields, up to 4 KiB of JSON, are stored until the result arrives.
+    /// The handler must be listed in [`Entity::INTERNAL`], and its variant of `E::Call` must have a
+    /// field named `result`. The closure runs immediately with a placeholder, so it should only
+    /// build the variant. The variant's other fields, up to 4 KiB of JSON, are stored until the
+    /// result arrives.
     pub fn then<T>(self, callback: impl FnOnce(Result<T>) -> E::Call) {
         let call = callback(Err(Error::failed("the result has not arrived yet")));
         match encode_callback::<E>(&call, self.guard) {

@@ -26,7 +26,7 @@ pub struct Path {
 
 impl Path {
     /// Converts the path to a plan that can be saved. The whole path is stored in the plan's notes,
-    /// because changes cannot express the order in which individual lines arrive.
+    /// because a [`Change`] cannot express the order in which individual lines arrive.
     #[must_use]
     pub fn plan(&self) -> Plan {
         let end = moment(self.steps.len() + 1);

@@ -169,8 +169,9 @@ impl Step {
     }
 
     /// Returns whether the order of two possible steps may matter. If it does not, neither step
-    /// disables the other, and both orders lead to the same state. The only way that such steps
-    /// interact is that one reads from the head of a stream while the other appends to its tail.
+    /// disables the other, and both orders lead to the same state. The only way that two
+    /// independent steps interact is that one reads from the head of a stream while the other
+    /// appends to its tail.
     #[must_use]
     pub fn depends_on(self, other: Self) -> bool {
         let theirs = other.actors();
