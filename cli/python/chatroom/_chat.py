@@ -83,7 +83,8 @@ class ChatCore(Core):
         """Broadcasts a line, without trailing whitespace.
 
         Returns once the line is in the server's log. In a totally ordered chat, it can then never be lost. Chats have
-        no sessions, so the line is not retried, and `UncertainError` is raised if no confirmation arrives.
+        no client sessions to detect duplicates, so the line is not retried, and `UncertainError` is raised if no
+        confirmation arrives.
         """
         # A broadcast has no reply, but the next command waits for it.
         yield from self._ask(f"broadcast {_one_line(text)}\nalive\n", Repeat.NEVER, b"alive ")

@@ -75,7 +75,7 @@ class Context:
         self.caller = task.caller
         """The user for whom the call is made, or empty. Its sends, timers, tasks and callbacks have the same."""
         self.traceparent = traceparent
-        """The W3C `traceparent` of the chain of calls that this one belongs to, or empty."""
+        """The W3C `traceparent` of the chain of calls that the current call belongs to, or empty."""
         self._scope, self._kind, self._instance = scope, kind, instance
         self._maps: dict[str, maps.Map[Any]] = {}
         for name in kind.maps:

@@ -71,8 +71,8 @@ def overlooked(application: Path, type_names: Iterable[str]) -> list[Path]:
 def declared_here(application: Path, callers: set[str]) -> list[str]:
     """Returns the files whose declarations in this process are meant for a `simulate` of the application.
 
-    `callers` are the files on the stack. A test runner has also imported the tests of other applications,
-    and tests with other mocks and workloads for this one.
+    `callers` are the files on the stack. Not every declaration applies, because a test runner also imports the tests
+    of other applications, and tests that declare different mocks and workloads for the same application.
     """
     imported = set().union(*map(_imports, callers))
     files = []

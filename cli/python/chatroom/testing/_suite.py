@@ -50,11 +50,11 @@ SUITE = Suite()
 def invariant(entity: type[Any]) -> Callable[[F], F]:
     """Declares a condition that must hold for every committed state of an entity type.
 
-    The function takes an instance and, optionally, its key. It fails by raising or by returning False.
+    The function takes an entity and, optionally, its key. It fails by raising or by returning False.
 
     It also fails if it returns something unevaluated, such as a generator without `all(...)` around it. An `assert`
-    without a message is reported with the values of its local variables. The instance includes its maps, with all their
-    items.
+    without a message is reported with the values of the local variables that it mentions. The function can read all
+    items of the entity's maps.
     """
     if not is_entity(entity):
         raise TypeError(f"@invariant of {_name(entity)}: expected an entity class, as in @invariant(Account)")
@@ -76,8 +76,9 @@ def at_rest(function: F) -> F:
     Endless chains of timers, delayed sends and delayed tasks are eventually dropped, so that the run can finish. If an
     invariant then fails, those chains and all schedules get extra rounds to satisfy it: 2,000 rounds within 100 years,
     or 10,000 within two years, or 1,200 for chains of sends or tasks. The summary says if timers were dropped. A
-    passing run gets extra rounds (500 or 150) only for every 25th seed, and never if it starts from a backup. So write
-    an `at_rest` invariant that checks that each chain has ended, for example that every loan is repaid.
+    passing run gets extra rounds only for every 25th seed, and never if it starts from a backup. Its limit is then 500
+    rounds for chains of timers, or 150 for chains of sends or tasks. So write an `at_rest` invariant that checks that
+    each chain has ended, for example that every loan is repaid.
     """
     _count_parameters(function, "(world)")
     SUITE.at_rest.append(function)
