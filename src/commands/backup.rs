@@ -7,7 +7,6 @@ mod entities;
 mod file;
 mod progress;
 
-pub(super) use draft::unnamed;
 pub(super) use entities::{EntityBackup, open_entities};
 
 use super::client_options::{ClientOptions, failure};

@@ -220,10 +220,9 @@ fn until_released<T, E>(attempt: impl Fn() -> Result<T, E>) -> Result<T, E> {
 #[test]
 fn an_edit_keeps_links_permissions_and_line_ends() {
     use std::os::unix::fs::{PermissionsExt, symlink};
-    let folder = std::env::temp_dir().join(format!("chatroom-folder-{}", std::process::id()));
-    fs::create_dir_all(&folder).unwrap();
-    let real = folder.join("real.toml");
-    let link = folder.join("grid.toml");
+    let folder = tempfile::tempdir().unwrap();
+    let real = folder.path().join("real.toml");
+    let link = folder.path().join("grid.toml");
     let address = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
     let old = new_document(&[[3000, 10000].map(address)]).to_string();
     fs::write(&real, old.replace('\n', "\r\n")).unwrap();
@@ -233,7 +232,6 @@ fn an_edit_keeps_links_permissions_and_line_ends() {
     append_types(&link, &["Cart".into()]).unwrap();
     let new = fs::read_to_string(&real).unwrap();
     let mode = fs::metadata(&real).unwrap().permissions().mode();
-    fs::remove_dir_all(folder).unwrap();
     assert!(new.contains("[agent.Cart]\r\n"), "{new}");
     assert_eq!(new.matches('\n').count(), new.matches("\r\n").count());
     assert_eq!(mode & 0o777, 0o600);

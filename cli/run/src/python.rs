@@ -182,13 +182,12 @@ mod tests {
 
     #[test]
     fn unpacking_repairs_a_damaged_cache() {
-        let cache = env::temp_dir().join(format!("chatroom-python-{}", process::id()));
-        let file = unpack(&cache).unwrap().join("chatroom/_worker.py");
+        let cache = tempfile::tempdir().unwrap();
+        let file = unpack(cache.path()).unwrap().join("chatroom/_worker.py");
         let text = fs::read_to_string(&file).unwrap();
         assert!(text.contains("import"));
         fs::write(&file, "").unwrap();
-        unpack(&cache).unwrap();
+        unpack(cache.path()).unwrap();
         assert_eq!(fs::read_to_string(&file).unwrap(), text);
-        fs::remove_dir_all(cache).unwrap();
     }
 }

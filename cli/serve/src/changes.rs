@@ -155,13 +155,13 @@ mod tests {
 
     #[test]
     fn changes_are_detected_within_a_second() {
-        let folder = std::env::temp_dir().join(format!("chatroom-changes-{}", std::process::id()));
+        let folder = tempfile::tempdir().unwrap();
         for name in ["first", "second"] {
-            fs::create_dir_all(folder.join(name)).unwrap();
-            fs::write(folder.join(name).join("file"), name).unwrap();
+            fs::create_dir_all(folder.path().join(name)).unwrap();
+            fs::write(folder.path().join(name).join("file"), name).unwrap();
         }
-        let file = folder.join("first/file");
-        let other = folder.join("second/file");
+        let file = folder.path().join("first/file");
+        let other = folder.path().join("second/file");
         detects(&[&other, &file], || {
             fs::write(&file, "longer than before").unwrap()
         });
@@ -176,17 +176,16 @@ mod tests {
         });
         // This is how Kubernetes replaces mounted files.
         fs::write(&other, "another length").unwrap();
-        let current = folder.join("current");
-        let mounted = folder.join("mounted");
+        let current = folder.path().join("current");
+        let mounted = folder.path().join("mounted");
         symlink("first", &current).unwrap();
         symlink("current/file", &mounted).unwrap();
         detects(&[&mounted], || {
-            symlink("second", folder.join("next")).unwrap();
-            fs::rename(folder.join("next"), &current).unwrap();
+            symlink("second", folder.path().join("next")).unwrap();
+            fs::rename(folder.path().join("next"), &current).unwrap();
         });
         detects(&[&mounted], || {
             fs::write(&other, "written through the link").unwrap()
         });
-        fs::remove_dir_all(folder).unwrap();
     }
 }

@@ -148,17 +148,7 @@ pub(crate) fn closest<'a>(name: &str, known: &[&'a str]) -> Option<&'a str> {
 
 /// Returns the Levenshtein distance between `a` and `b`, in bytes.
 fn distance(a: &str, b: &str) -> usize {
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, x) in a.bytes().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = i + 1;
-        for (j, y) in b.bytes().enumerate() {
-            let replaced = diagonal + usize::from(x != y);
-            diagonal = row[j + 1];
-            row[j + 1] = replaced.min(row[j] + 1).min(diagonal + 1);
-        }
-    }
-    row[b.len()]
+    strsim::generic_levenshtein(&Vec::from(a), &Vec::from(b))
 }
 
 /// Returns whether an option comes from the command line or the environment.
@@ -173,21 +163,6 @@ pub(crate) fn is_given(matches: &ArgMatches, option: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn edit_distance_counts_changes() {
-        for (a, b, changes) in [
-            ("", "", 0),
-            ("", "abc", 3),
-            ("HOST", "HOST", 0),
-            ("HOTS", "HOST", 2),
-            ("HOSTS", "HOST", 1),
-            ("kitten", "sitting", 3),
-        ] {
-            assert_eq!(distance(a, b), changes, "{a} {b}");
-            assert_eq!(distance(b, a), changes, "{b} {a}");
-        }
-    }
 
     #[test]
     fn variables_of_kubernetes_are_accepted() {

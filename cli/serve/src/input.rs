@@ -113,14 +113,12 @@ mod tests {
 
     #[test]
     fn long_files_are_refused() {
-        let path = std::env::temp_dir().join(format!("chatroom-input-{}", std::process::id()));
-        let file = File::create(&path).unwrap();
+        let (file, path) = tempfile::NamedTempFile::new().unwrap().into_parts();
         file.set_len(5).unwrap();
         assert_eq!(read(&path, 5).unwrap(), [0; 5]);
         // A sparse file that would not fit into memory.
         file.set_len(1 << 42).unwrap();
         let error = read(&path, 5).unwrap_err().to_string();
-        std::fs::remove_file(path).unwrap();
         assert_eq!(error, "it has 4398046511104 bytes: expected at most 5");
         let error = read_all(io::repeat(b'a'), 5).unwrap_err().to_string();
         assert_eq!(error, "it has more than 5 bytes: expected at most 5");

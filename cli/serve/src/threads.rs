@@ -132,13 +132,13 @@ mod tests {
 
     #[test]
     fn limits_of_all_control_groups_count() {
-        let mount = std::env::temp_dir().join(format!("chatroom-groups-{}", std::process::id()));
+        let mount = tempfile::tempdir().unwrap();
         let write = |file: &str, text: &str| {
-            let file = mount.join(file);
+            let file = mount.path().join(file);
             fs::create_dir_all(file.parent().unwrap()).unwrap();
             fs::write(file, text).unwrap();
         };
-        let free = || free_in_groups("1:name=systemd:/x\n0::/a.slice/b.service\n", &mount);
+        let free = || free_in_groups("1:name=systemd:/x\n0::/a.slice/b.service\n", mount.path());
         assert_eq!(free(), None, "nothing is mounted");
         write("cgroup.procs", "");
         assert_eq!(free(), Some(u64::MAX));
@@ -148,6 +148,5 @@ mod tests {
         assert_eq!(free(), Some(10));
         write("cgroup.events", "populated 1\n");
         assert_eq!(free(), None, "this is a container");
-        fs::remove_dir_all(&mount).unwrap();
     }
 }

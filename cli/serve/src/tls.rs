@@ -352,8 +352,7 @@ mod tests {
 
     #[test]
     fn failed_reload_is_repeated() {
-        let folder = std::env::temp_dir().join(format!("chatroom-reload-{}", std::process::id()));
-        fs::create_dir_all(&folder).unwrap();
+        let folder = tempfile::tempdir().unwrap();
         let (authority, root) = Authority::new("test", 2).unwrap();
         let [old, new] = [1, 2].map(|days| {
             let grid = "test".to_owned();
@@ -362,7 +361,7 @@ mod tests {
             authority.issue("x", &identity, days).unwrap()
         });
         let file = |name: &str, text: &str| {
-            let path = folder.join(name);
+            let path = folder.path().join(name);
             fs::write(&path, text).unwrap();
             path
         };
@@ -391,6 +390,5 @@ mod tests {
             assert!(begin.elapsed() < Duration::from_secs(30));
             thread::sleep(CHECK_INTERVAL);
         }
-        fs::remove_dir_all(folder).unwrap();
     }
 }

@@ -17,11 +17,11 @@ use smol::io::AsyncWriteExt;
 use smol::stream::StreamExt;
 use smol_hyper::rt::FuturesIo;
 use std::io;
+use tungstenite::protocol::frame::FrameHeader;
+use tungstenite::protocol::frame::coding::{Data, OpCode};
 
 /// What RFC 6455 appends to a client's key.
 const SUFFIX: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
-/// The first byte of an unfragmented WebSocket text frame.
-const TEXT: u8 = 0x81;
 
 /// The encoding of a stream.
 #[derive(Debug, PartialEq, Eq)]
@@ -70,19 +70,13 @@ impl Stream {
                 into.extend(b"\n\n");
             }
             Self::WebSocket(_) => {
-                let length = message.len();
-                into.push(TEXT);
-                match u16::try_from(length) {
-                    Ok(length @ ..126) => into.push(length as u8),
-                    Ok(length) => {
-                        into.push(126);
-                        into.extend(length.to_be_bytes());
-                    }
-                    Err(_) => {
-                        into.push(127);
-                        into.extend((length as u64).to_be_bytes());
-                    }
-                }
+                let header = FrameHeader {
+                    opcode: OpCode::Data(Data::Text),
+                    ..FrameHeader::default()
+                };
+                header
+                    .format(message.len() as u64, into)
+                    .expect("writing to a vector cannot fail");
                 into.extend(message.as_bytes());
             }
         }
@@ -122,17 +116,9 @@ mod tests {
         // The example in section 1.3 of RFC 6455.
         let key = "dGhlIHNhbXBsZSBub25jZQ==";
         assert_eq!(accept(key), "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");
-        let stream = Stream::WebSocket(key.into());
-        for (length, head) in [
-            (125, &[TEXT, 125][..]),
-            (126, &[TEXT, 126, 0, 126]),
-            (65_535, &[TEXT, 126, 255, 255]),
-            (65_536, &[TEXT, 127, 0, 0, 0, 0, 0, 1, 0, 0]),
-        ] {
-            let mut message = Vec::new();
-            stream.push(&"x".repeat(length), &mut message);
-            assert!(message.starts_with(head));
-            assert_eq!(message.len(), head.len() + length);
-        }
+        // The example in section 5.7.
+        let mut frame = Vec::new();
+        Stream::WebSocket(key.into()).push("Hello", &mut frame);
+        assert_eq!(frame, b"\x81\x05Hello");
     }
 }

@@ -12,9 +12,9 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
+use tempfile::tempdir;
 
 /// Set in a process that only runs a server: its address and its directory.
 const CHILD: &str = "CHATROOM_TEST_COUNTER";
@@ -38,26 +38,6 @@ macro_rules! storage_suite {
             long_log_is_segmented_and_discarded
         );
     };
-}
-
-/// A directory that is removed when this is dropped.
-struct Temporary(PathBuf);
-
-impl Temporary {
-    fn new() -> Self {
-        static COUNT: AtomicU32 = AtomicU32::new(0);
-        let count = COUNT.fetch_add(1, Ordering::Relaxed);
-        let name = format!("chatroom-storage-{}-{count}", std::process::id());
-        let path = std::env::temp_dir().join(name);
-        fs::create_dir_all(&path).unwrap();
-        Self(path)
-    }
-}
-
-impl Drop for Temporary {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
-    }
 }
 
 fn addresses(host: Ipv4Addr, state: &Path) -> Addresses {
@@ -292,10 +272,10 @@ fn segments(state: &Path) -> Vec<PathBuf> {
 #[allow(missing_docs)]
 pub fn kill_9_loses_no_acknowledged_record<R: Runtime>() {
     serve_if_child::<R>();
-    let state = Temporary::new();
+    let state = tempdir().unwrap();
     let mut ledger = Ledger::default();
     for round in 0..8 {
-        let mut server = ServerProcess::new(&state.0, "");
+        let mut server = ServerProcess::new(state.path(), "");
         let found = Client::new(server.host, 0).ids();
         ledger.check(&found);
         assert!(found.len() >= round * 100, "so much was acknowledged");
@@ -315,7 +295,7 @@ pub fn kill_9_loses_no_acknowledged_record<R: Runtime>() {
         });
         assert!(!ledger.acknowledged.is_empty());
     }
-    let server = RunningServer::new::<R>(&state.0, config());
+    let server = RunningServer::new::<R>(state.path(), config());
     ledger.check(&Client::new(server.host, 0).ids());
     server.stop();
 }
@@ -323,15 +303,15 @@ pub fn kill_9_loses_no_acknowledged_record<R: Runtime>() {
 /// A pipe takes the place of the log's first file, so the commit hangs until somebody reads it.
 #[allow(missing_docs)]
 pub fn hung_disk_delays_no_input<R: Runtime>() {
-    let state = Temporary::new();
-    let server = RunningServer::new::<R>(&state.0, CounterConfig::default());
+    let state = tempdir().unwrap();
+    let server = RunningServer::new::<R>(state.path(), CounterConfig::default());
     let mut busy = Client::new(server.host, 0);
     let mut other = Client::new(server.host, 0);
     // Send enough requests for the connection to get a reader thread, if the runtime uses them.
     for _ in 0..50 {
         assert_eq!((busy.ids(), other.ids()), (vec![], vec![]));
     }
-    let log = state.0.join(format!("adds-{:020}.log", 0));
+    let log = state.path().join(format!("adds-{:020}.log", 0));
     let made = Command::new("mkfifo").arg(&log).status().unwrap();
     assert!(made.success());
     assert!(busy.add(1));
@@ -358,13 +338,13 @@ fn last_batch(segment: &[u8]) -> (usize, usize) {
 
 #[allow(missing_docs)]
 pub fn torn_tail_is_truncated<R: Runtime>() {
-    let state = Temporary::new();
+    let state = tempdir().unwrap();
     let mut ledger = Ledger::default();
     for lost in 0..3 {
-        let server = RunningServer::new::<R>(&state.0, CounterConfig::default());
+        let server = RunningServer::new::<R>(state.path(), CounterConfig::default());
         ledger.add_until(server.host, 100);
         server.stop();
-        let segment = segment(&state.0);
+        let segment = segment(state.path());
         let mut whole = fs::read(&segment).unwrap();
         let length = whole.len();
         whole.truncate(last_batch(&whole).1);
@@ -380,7 +360,7 @@ pub fn torn_tail_is_truncated<R: Runtime>() {
         torn.resize(length, 0);
         fs::write(&segment, &torn).unwrap();
 
-        let server = RunningServer::new::<R>(&state.0, CounterConfig::default());
+        let server = RunningServer::new::<R>(state.path(), CounterConfig::default());
         let found = Client::new(server.host, 0).ids();
         ledger.check(&found);
         assert_eq!(found.len(), ledger.sent.len());
@@ -392,11 +372,11 @@ pub fn torn_tail_is_truncated<R: Runtime>() {
 
 #[allow(missing_docs)]
 pub fn flipped_bit_is_reported<R: Runtime>() {
-    let state = Temporary::new();
-    let server = RunningServer::new::<R>(&state.0, CounterConfig::default());
+    let state = tempdir().unwrap();
+    let server = RunningServer::new::<R>(state.path(), CounterConfig::default());
     Ledger::default().add_until(server.host, 100);
     server.stop();
-    let segment = segment(&state.0);
+    let segment = segment(state.path());
     let whole = fs::read(&segment).unwrap();
     let (last, end) = last_batch(&whole);
     // In the header, and in the length, the bytes and the last mark of the last batch.
@@ -409,7 +389,7 @@ pub fn flipped_bit_is_reported<R: Runtime>() {
         let mut damaged = whole.clone();
         damaged[at] ^= 4;
         fs::write(&segment, &damaged).unwrap();
-        let error = RunningServer::new::<R>(&state.0, CounterConfig::default())
+        let error = RunningServer::new::<R>(state.path(), CounterConfig::default())
             .outcome()
             .unwrap_err();
         let output = error.to_string();
@@ -428,13 +408,13 @@ pub fn flipped_bit_is_reported<R: Runtime>() {
 /// the extents file, as in a directory of an earlier release, the remaining records are recovered.
 #[allow(missing_docs)]
 pub fn shortened_volume_is_reported<R: Runtime>() {
-    let state = Temporary::new();
+    let state = tempdir().unwrap();
     let mut ledger = Ledger::default();
-    let server = RunningServer::new::<R>(&state.0, config());
+    let server = RunningServer::new::<R>(state.path(), config());
     ledger.add_until(server.host, 600);
     server.stop();
-    let snapshot = state.0.join("total.snapshot");
-    for path in [segment(&state.0), snapshot] {
+    let snapshot = state.path().join("total.snapshot");
+    for path in [segment(state.path()), snapshot] {
         let whole = fs::read(&path).unwrap();
         let name = path.file_name().unwrap().to_str().unwrap();
         for length in [None, Some(0), Some(BLOCK_SIZE), Some(2 * BLOCK_SIZE)] {
@@ -442,7 +422,7 @@ pub fn shortened_volume_is_reported<R: Runtime>() {
                 Some(length) => fs::write(&path, &whole[..length]).unwrap(),
                 None => fs::remove_file(&path).unwrap(),
             }
-            let server = RunningServer::new::<R>(&state.0, config());
+            let server = RunningServer::new::<R>(state.path(), config());
             let output = server.outcome().unwrap_err().to_string();
             assert!(output.contains(name), "{length:?}: {output}");
             assert!(output.contains("may be lost"), "{length:?}: {output}");
@@ -451,11 +431,11 @@ pub fn shortened_volume_is_reported<R: Runtime>() {
         fs::write(&path, &whole).unwrap();
     }
     let extents = "adds-18446744073709551615.log.new";
-    fs::remove_file(state.0.join(extents)).unwrap();
-    let server = RunningServer::new::<R>(&state.0, config());
+    fs::remove_file(state.path().join(extents)).unwrap();
+    let server = RunningServer::new::<R>(state.path(), config());
     ledger.check(&Client::new(server.host, 0).ids());
     server.stop();
-    assert!(state.0.join(extents).exists());
+    assert!(state.path().join(extents).exists());
 }
 
 /// Sends additions until there is no space left, and returns the server's error output. Everything
@@ -478,10 +458,13 @@ fn fill_disk<R: Runtime>(state: &Path, driver: &str, make_room: impl FnOnce()) -
 #[allow(missing_docs)]
 pub fn file_size_limit_loses_no_acknowledged_record<R: Runtime>() {
     serve_if_child::<R>();
-    let state = Temporary::new();
-    let output = fill_disk::<R>(&state.0, "trap '' XFSZ; ulimit -f 200;", || {});
+    let state = tempdir().unwrap();
+    let output = fill_disk::<R>(state.path(), "trap '' XFSZ; ulimit -f 200;", || {});
     assert!(output.contains("cannot write to"), "{output}");
-    assert!(output.contains(&*state.0.to_string_lossy()), "{output}");
+    assert!(
+        output.contains(&*state.path().to_string_lossy()),
+        "{output}"
+    );
     assert!(output.contains("File too large"), "{output}");
 }
 
@@ -490,11 +473,11 @@ pub fn file_size_limit_loses_no_acknowledged_record<R: Runtime>() {
 #[allow(missing_docs)]
 pub fn full_file_system_loses_no_acknowledged_record<R: Runtime>() {
     serve_if_child::<R>();
-    let state = Temporary::new();
+    let state = tempdir().unwrap();
     let mount = |options: &str| {
         let mut command = Command::new("mount");
         command.args(["-t", "tmpfs", "-o", options, "tmpfs"]);
-        command.arg(&state.0).stderr(Stdio::null());
+        command.arg(state.path()).stderr(Stdio::null());
         command.status().is_ok_and(|status| status.success())
     };
     if !mount("size=256k") {
@@ -503,10 +486,13 @@ pub fn full_file_system_loses_no_acknowledged_record<R: Runtime>() {
         std::io::stderr().write_all(notice).unwrap();
         return;
     }
-    let _unmount = Unmount(&state.0);
-    let output = fill_disk::<R>(&state.0, "", || assert!(mount("remount,size=4m")));
+    let _unmount = Unmount(state.path());
+    let output = fill_disk::<R>(state.path(), "", || assert!(mount("remount,size=4m")));
     assert!(output.contains("No space left on device"), "{output}");
-    assert!(output.contains(&*state.0.to_string_lossy()), "{output}");
+    assert!(
+        output.contains(&*state.path().to_string_lossy()),
+        "{output}"
+    );
 }
 
 struct Unmount<'a>(&'a Path);
@@ -519,21 +505,21 @@ impl Drop for Unmount<'_> {
 
 #[allow(missing_docs)]
 pub fn second_server_on_a_directory_is_rejected<R: Runtime>() {
-    let state = Temporary::new();
-    let server = RunningServer::new::<R>(&state.0, CounterConfig::default());
+    let state = tempdir().unwrap();
+    let server = RunningServer::new::<R>(state.path(), CounterConfig::default());
     drop(Client::new(server.host, 0));
-    let error = RunningServer::new::<R>(&state.0, CounterConfig::default())
+    let error = RunningServer::new::<R>(state.path(), CounterConfig::default())
         .outcome()
         .unwrap_err();
     let expected = format!(
         "another server uses the directory {}: process {}",
-        state.0.display(),
+        state.path().display(),
         std::process::id()
     );
     assert_eq!(error.to_string(), expected);
     server.stop();
     // The lock ends with the first server.
-    let server = RunningServer::new::<R>(&state.0, CounterConfig::default());
+    let server = RunningServer::new::<R>(state.path(), CounterConfig::default());
     drop(Client::new(server.host, 0));
     server.stop();
 }
@@ -542,8 +528,8 @@ pub fn second_server_on_a_directory_is_rejected<R: Runtime>() {
 /// renamed or the files are hard-linked.
 #[allow(missing_docs)]
 pub fn files_have_one_server_whatever_their_names<R: Runtime>() {
-    let folder = Temporary::new();
-    let [state, copy, moved] = ["state", "copy", "moved"].map(|name| folder.0.join(name));
+    let folder = tempdir().unwrap();
+    let [state, copy, moved] = ["state", "copy", "moved"].map(|name| folder.path().join(name));
     let server = RunningServer::new::<R>(&state, config());
     let mut ledger = Ledger::default();
     ledger.add_until(server.host, 100);
@@ -578,14 +564,14 @@ pub fn files_have_one_server_whatever_their_names<R: Runtime>() {
 #[allow(missing_docs)]
 pub fn server_waits_for_the_files_of_one_that_ends<R: Runtime>() {
     repeat_if_stalled(|| {
-        let state = Temporary::new();
-        let server = RunningServer::new::<R>(&state.0, config());
+        let state = tempdir().unwrap();
+        let server = RunningServer::new::<R>(state.path(), config());
         let mut ledger = Ledger::default();
         ledger.add_until(server.host, 100);
         server.stop();
-        let log = fs::File::open(segment(&state.0)).unwrap();
+        let log = fs::File::open(segment(state.path())).unwrap();
         log.lock().unwrap();
-        let server = RunningServer::new::<R>(&state.0, config());
+        let server = RunningServer::new::<R>(state.path(), config());
         // The server listens before it opens its files.
         let mut client = Client::new(server.host, 0);
         thread::sleep(Duration::from_millis(20));
@@ -615,13 +601,13 @@ pub fn volumes_need_a_directory<R: Runtime>() {
 /// About 20 MB of records, most of which are soon covered by a snapshot.
 #[allow(missing_docs)]
 pub fn long_log_is_segmented_and_discarded<R: Runtime>() {
-    let state = Temporary::new();
+    let state = tempdir().unwrap();
     let config = CounterConfig {
         snapshot_every: 20_000,
         keep_ids: false,
         ..CounterConfig::default()
     };
-    let server = RunningServer::new::<R>(&state.0, config);
+    let server = RunningServer::new::<R>(state.path(), config);
     let mut client = Client::new(server.host, 0);
     let mut most = 0;
     for _ in 0..26 {
@@ -629,10 +615,10 @@ pub fn long_log_is_segmented_and_discarded<R: Runtime>() {
         for _ in 0..10_000 {
             client.acknowledged().expect("it is there");
         }
-        most = most.max(segments(&state.0).len());
+        most = most.max(segments(state.path()).len());
     }
     server.stop();
-    let left = segments(&state.0);
+    let left = segments(state.path());
     assert!(most <= 3 && left.len() <= 2, "{most}, {left:?}");
     let first = chatroom_storage::testing::ADDS.0;
     assert!(
@@ -641,7 +627,7 @@ pub fn long_log_is_segmented_and_discarded<R: Runtime>() {
             .ends_with(&format!("{first:020}.log"))
     );
 
-    let server = RunningServer::new::<R>(&state.0, config);
+    let server = RunningServer::new::<R>(state.path(), config);
     let mut client = Client::new(server.host, 260_000);
     assert!(client.send("get\n"));
     let total: u64 = (0..260_000).map(|id| id % 7).sum();

@@ -365,10 +365,9 @@ mod tests {
         let holder = Holder::Node(0);
         let node = Identity { grid, holder };
         let issued = own.issue("x", &node, 1).unwrap();
-        let folder = std::env::temp_dir().join(format!("chatroom-chain-{}", std::process::id()));
-        std::fs::create_dir_all(&folder).unwrap();
+        let folder = tempfile::tempdir().unwrap();
         let file = |name: &str, text: &str| {
-            let path = folder.join(name);
+            let path = folder.path().join(name);
             std::fs::write(&path, text).unwrap();
             path
         };
@@ -390,7 +389,6 @@ mod tests {
             let said = said.as_deref().map(|said| said.rsplit('/').next().unwrap());
             assert_eq!(said, expected);
         }
-        std::fs::remove_dir_all(folder).unwrap();
     }
 
     #[test]

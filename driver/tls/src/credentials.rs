@@ -475,8 +475,7 @@ mod tests {
 
     #[test]
     fn a_certificate_in_any_revocation_list_is_refused() {
-        let folder = std::env::temp_dir().join(format!("chatroom-crl-{}", std::process::id()));
-        fs::create_dir_all(&folder).unwrap();
+        let folder = tempfile::tempdir().unwrap();
         let (authority, root) = Authority::new("test", 2).unwrap();
         let (other, _) = Authority::new("test", 2).unwrap();
         let grid = "test".to_owned();
@@ -484,10 +483,10 @@ mod tests {
         let own = Identity { grid, holder };
         let issued = authority.issue("x", &own, 1).unwrap();
         let files = Files {
-            certificate: folder.join("node.pem"),
-            key: folder.join("node.key"),
-            roots: folder.join("ca.pem"),
-            revoked: Some(folder.join("crl.pem")),
+            certificate: folder.path().join("node.pem"),
+            key: folder.path().join("node.key"),
+            roots: folder.path().join("ca.pem"),
+            revoked: Some(folder.path().join("crl.pem")),
         };
         fs::write(&files.certificate, &issued.certificate).unwrap();
         fs::write(&files.key, &issued.key).unwrap();
@@ -507,7 +506,7 @@ mod tests {
             ([&outdated, &empty], false, days(3)),
         ] {
             fs::write(
-                folder.join("crl.pem"),
+                folder.path().join("crl.pem"),
                 lists.map(|list| list.trim_end()).concat(),
             )
             .unwrap();
@@ -522,19 +521,17 @@ mod tests {
                 .duration_since(due);
             assert!(late.unwrap() < 2 * minute);
         }
-        fs::remove_dir_all(folder).unwrap();
     }
 
     #[test]
     fn certificates_are_valid_only_within_their_period() {
-        let folder = std::env::temp_dir().join(format!("chatroom-tls-{}", std::process::id()));
-        fs::create_dir_all(&folder).unwrap();
+        let folder = tempfile::tempdir().unwrap();
         let (authority, root) = Authority::new("test", 2).unwrap();
         let grid = "test".to_owned();
         let holder = Holder::Node(0);
         let issued = authority.issue("x", &Identity { grid, holder }, 1).unwrap();
         let file = |name: &str, text: &str| {
-            let path = folder.join(name);
+            let path = folder.path().join(name);
             fs::write(&path, text).unwrap();
             path
         };
@@ -546,7 +543,6 @@ mod tests {
         };
         let current = Current::read(&files).unwrap();
         let chain: Vec<CertificateDer<'_>> = all(&files.certificate).unwrap();
-        fs::remove_dir_all(folder).unwrap();
 
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
         let verify = |at| {

@@ -387,12 +387,10 @@ mod tests {
 
     #[test]
     fn a_huge_file_is_refused_unread() {
-        let path = std::env::temp_dir().join(format!("huge-{}.pem", std::process::id()));
+        let (file, path) = tempfile::NamedTempFile::new().unwrap().into_parts();
         // A sparse file that is too large to read into memory.
-        File::create(&path).unwrap().set_len(1 << 40).unwrap();
-        let said = read(&path);
-        std::fs::remove_file(&path).unwrap();
-        assert_eq!(said.unwrap_err(), "is larger than 256 MiB");
+        file.set_len(1 << 40).unwrap();
+        assert_eq!(read(&path).unwrap_err(), "is larger than 256 MiB");
     }
 
     #[test]

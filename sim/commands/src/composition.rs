@@ -167,7 +167,8 @@ mod tests {
         };
         let path = Path::new("grid.toml");
         let subject = servers(path, agents, 3).unwrap();
-        let folder = std::env::temp_dir().join(format!("forgetful-{}", std::process::id()));
+        let parent = tempfile::tempdir().unwrap();
+        let folder = parent.path().join("failures");
         let status = sweep(path, &subject, Duration::from_secs(60), &folder).unwrap();
         assert_ne!(status, ExitCode::SUCCESS);
         let file = fs::read_dir(&folder)
@@ -178,7 +179,6 @@ mod tests {
             .path();
         let plan = read_plan(&subject, &file.with_extension("plan"), program()).unwrap();
         let page = fs::read_to_string(file.with_extension("html")).unwrap();
-        fs::remove_dir_all(folder).unwrap();
         let violation = subject.record(&plan).unwrap().1.expect("the plan shows it");
         assert!(page.contains(violation.property));
         assert!(!violation.text.contains("Iter"), "{}", violation.text);

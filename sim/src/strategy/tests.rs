@@ -10,7 +10,7 @@ use forum::Forum;
 use proptest::prelude::*;
 use proptest::test_runner::{RngSeed, TestCaseResult, TestError, TestRunner};
 use std::collections::BTreeMap;
-use std::{env, fs, process, thread};
+use std::fs;
 
 const BROKEN: Forum = Forum {
     waits_for_posts: false,
@@ -38,8 +38,8 @@ fn fail(
     strategy: Plans<Forum>,
     test: impl Fn(&Plan) -> TestCaseResult,
 ) -> (Case, String) {
-    let name = format!("strategy-{}-{:?}", process::id(), thread::current().id());
-    let folder = env::temp_dir().join(name);
+    let parent = tempfile::tempdir().unwrap();
+    let folder = parent.path().join("plans");
     let result = TestRunner::new(config).run(&strategy.save_in(&folder), |plan| test(&plan));
     let error = result.expect_err("the test fails");
     let message = error.to_string();
@@ -49,7 +49,6 @@ fn fail(
     let files = fs::read_dir(&folder).unwrap();
     let files: Vec<_> = files.map(|file| file.unwrap().path()).collect();
     let saved: Vec<_> = files.iter().map(|file| fs::read(file).unwrap()).collect();
-    fs::remove_dir_all(&folder).unwrap();
     assert_eq!(saved.len(), 1, "{files:?}");
     assert_eq!(Plan::parse(&saved[0]).as_ref(), Ok(&*case));
     assert!(message.contains(&case.to_string()), "{message}");

@@ -2,7 +2,7 @@
 //! coordinates the work. This command moves the backup between that server and the file, in chunks
 //! called *parts*.
 
-use super::draft::{self, Draft};
+use super::draft::Draft;
 use super::file::{Contents, Reader, Writer, unwritable};
 use super::{ATTEMPTS, Backup, Progress, Restore, count, unexpected};
 use crate::commands::client_options::{ClientOptions, failure};
@@ -16,6 +16,7 @@ use std::fs::File;
 use std::io::{self, Seek};
 use std::process::ExitCode;
 use std::time::{Duration, Instant, SystemTime};
+use tempfile::NamedTempFile;
 
 /// The pause between two attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -246,7 +247,8 @@ pub(super) fn save_temporarily(client: &ClientOptions) -> Result<File, Failure> 
             "set TMPDIR to a folder that has room for a backup",
         )
     };
-    let mut file = draft::unnamed(&folder).map_err(failed)?;
+    // Unlike `tempfile()`, this sets mode 0600. `into_file` removes the name.
+    let mut file = NamedTempFile::new_in(&folder).map_err(failed)?.into_file();
     let begin = |frames: &mut Frames| begin_backup(frames, "@grid backup");
     let saved = with_failover(&config, client.timeout, begin, |frames, manifest| {
         file.set_len(0)

@@ -67,13 +67,6 @@ pub(super) fn check_room(file: &File, more: usize) -> io::Result<()> {
     Err(io::Error::new(ErrorKind::StorageFull, reason))
 }
 
-/// Creates a file without a name in `folder`, which is gone when the process ends in any way.
-pub(in crate::commands) fn unnamed(folder: &Path) -> io::Result<File> {
-    let (file, path) = create(&folder.join("chatroom"))?;
-    fs::remove_file(path)?;
-    Ok(file)
-}
-
 /// Creates and locks a draft of `path`.
 fn create(path: &Path) -> io::Result<(File, PathBuf)> {
     let mut options = File::options();

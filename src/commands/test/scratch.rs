@@ -1,23 +1,30 @@
 //! Temporary files and folders that only this user can read.
 
-use std::fs::{self, DirBuilder, File};
-use std::hash::{BuildHasher, RandomState};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
-use std::path::{Path, PathBuf};
-use std::{env, io, process};
+use std::fs::{self, File, Permissions};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::{env, io};
+use tempfile::{Builder, TempDir};
 
 /// A folder that is removed when it is dropped.
-pub(super) struct Folder(PathBuf);
+pub(super) struct Folder(TempDir);
 
 impl Folder {
     pub(super) fn new() -> io::Result<Self> {
-        let path = create(|path| DirBuilder::new().mode(0o700).create(path))?.0;
         // Python's messages have the real path.
-        Ok(Self(fs::canonicalize(&path).unwrap_or(path)))
+        let parent = env::temp_dir();
+        let parent = fs::canonicalize(&parent).unwrap_or(parent);
+        Builder::new()
+            .prefix("chatroom-")
+            .rand_bytes(16)
+            .permissions(Permissions::from_mode(0o700))
+            .tempdir_in(parent)
+            .map(Self)
+            .map_err(with_hint)
     }
 
     pub(super) fn path(&self) -> &Path {
-        &self.0
+        self.0.path()
     }
 
     pub(super) fn remove(&self) {
@@ -25,28 +32,14 @@ impl Folder {
     }
 }
 
-impl Drop for Folder {
-    fn drop(&mut self) {
-        self.remove();
-    }
-}
-
 /// Returns a file without a name, for appending and reading.
 pub(super) fn file() -> io::Result<File> {
-    let mut options = File::options();
-    options.read(true).append(true).create_new(true).mode(0o600);
-    let (path, file) = create(|path| options.open(path))?;
-    fs::remove_file(path).map(|()| file)
+    let named = Builder::new().append(true).tempfile().map_err(with_hint)?;
+    Ok(named.into_file())
 }
 
-fn create<T>(make: impl Fn(&Path) -> io::Result<T>) -> io::Result<(PathBuf, T)> {
-    let random = RandomState::new().hash_one(process::id());
-    let path = env::temp_dir().join(format!("chatroom-{random:016x}"));
-    match make(&path) {
-        Ok(made) => Ok((path, made)),
-        Err(error) => Err(io::Error::other(format!(
-            "cannot create {}: {error}: expected TMPDIR to name a folder that you may write to",
-            path.display()
-        ))),
-    }
+fn with_hint(error: io::Error) -> io::Error {
+    io::Error::other(format!(
+        "cannot create temporary files: {error}: expected TMPDIR to name a folder that you may write to"
+    ))
 }

@@ -22,7 +22,7 @@ use std::io::Write;
 use std::net::Ipv4Addr;
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, Instant};
 use std::{fs, io, thread};
 
@@ -116,16 +116,9 @@ impl Folder {
     /// # Errors
     /// If `parent` does not exist, or can't be written.
     pub fn new(parent: impl AsRef<Path>) -> io::Result<Self> {
-        static USED: AtomicUsize = AtomicUsize::new(0);
         let parent = parent.as_ref().canonicalize()?;
-        loop {
-            let number = USED.fetch_add(1, Ordering::Relaxed);
-            let path = parent.join(format!("chatroom-{}-{number}", std::process::id()));
-            match fs::create_dir(&path) {
-                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-                created => return created.map(|()| Self(path)),
-            }
-        }
+        let folder = tempfile::TempDir::with_prefix_in("chatroom-", parent)?;
+        Ok(Self(folder.keep()))
     }
 }
 

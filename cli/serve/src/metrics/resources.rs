@@ -88,14 +88,14 @@ mod tests {
 
     #[test]
     fn the_lowest_limit_of_all_ancestors_applies() {
-        let root = std::env::temp_dir().join(format!("chatroom-cgroup-{}", std::process::id()));
+        let root = tempfile::tempdir().unwrap();
         for (file, limit) in [
             ("slice/memory.max", "4096\n"),
             ("slice/unit/memory.max", "max\n"),
             ("slice/small/memory.max", "1024\n"),
             ("memory/memory.limit_in_bytes", "2048\n"),
         ] {
-            let file = root.join(file);
+            let file = root.path().join(file);
             fs::create_dir_all(file.parent().unwrap()).unwrap();
             fs::write(file, limit).unwrap();
         }
@@ -105,8 +105,7 @@ mod tests {
             "5:pids:/slice/small\n4:memory:/docker/a\n",
             "0::/\n",
         ]
-        .map(|groups| group_memory_limit(&root, groups));
-        fs::remove_dir_all(root).unwrap();
+        .map(|groups| group_memory_limit(root.path(), groups));
         assert_eq!(limits, [Some(4096), Some(1024), Some(2048), None]);
     }
 }

@@ -6,7 +6,7 @@ use chatroom_chat::{ChatServer, Config, LINKS, MASTERS};
 use chatroom_kit::repeat_if_stalled;
 use chatroom_machine::{Action, Incoming, Instant, Machine};
 use rustls::ClientConnection;
-use std::{env, fs, iter, process, thread};
+use std::{fs, iter, thread};
 
 /// Returns credentials of a server and a client, whose intermediate certificate ends at `expiry`.
 fn credentials(expiry: OffsetDateTime) -> [Credentials; 2] {
@@ -24,25 +24,22 @@ fn credentials(expiry: OffsetDateTime) -> [Credentials; 2] {
     let issuer = Issuer::new(root_params, &root_key);
     let intermediate = intermediate.signed_by(&authority.key, &issuer).unwrap();
 
-    let folder = env::temp_dir().join(format!("chatroom-intermediate-{}", process::id()));
-    fs::create_dir_all(&folder).unwrap();
+    let folder = tempfile::tempdir().unwrap();
     let files = Files {
-        certificate: folder.join("chain"),
-        key: folder.join("key"),
-        roots: folder.join("root"),
+        certificate: folder.path().join("chain"),
+        key: folder.path().join("key"),
+        roots: folder.path().join("root"),
         revoked: None,
     };
     fs::write(&files.roots, pem("CERTIFICATE", root.der())).unwrap();
-    let credentials = [Holder::Node(0), Holder::Client(Role::Admin)].map(|holder| {
+    [Holder::Node(0), Holder::Client(Role::Admin)].map(|holder| {
         let grid = "test".to_owned();
         let issued = authority.issue("x", &Identity { grid, holder }, 1).unwrap();
         let chain = issued.certificate + &pem("CERTIFICATE", intermediate.der());
         fs::write(&files.certificate, chain).unwrap();
         fs::write(&files.key, issued.key).unwrap();
         Credentials::read(&files).unwrap()
-    });
-    fs::remove_dir_all(folder).unwrap();
-    credentials
+    })
 }
 
 #[test]

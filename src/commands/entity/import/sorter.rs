@@ -1,12 +1,12 @@
 //! An external merge sort of lines. Its temporary files have no names, so they are gone when the
 //! process ends in any way.
 
-use crate::commands::backup::unnamed;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, Lines, Seek, Write};
-use std::{env, mem};
+use std::mem;
+use tempfile::NamedTempFile;
 
 /// How many bytes of lines are sorted in memory.
 const RUN_SIZE: usize = 4 << 20;
@@ -76,7 +76,7 @@ impl Sorter {
 
 impl Run {
     fn write(lines: impl Iterator<Item = io::Result<String>>, level: u32) -> io::Result<Self> {
-        let mut file = BufWriter::new(unnamed(&env::temp_dir())?);
+        let mut file = BufWriter::new(NamedTempFile::new()?.into_file());
         for line in lines {
             file.write_all(line?.as_bytes())?;
             file.write_all(b"\n")?;

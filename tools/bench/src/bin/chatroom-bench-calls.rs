@@ -4,13 +4,13 @@
 //! of all clients travel as one batch, and nothing is parsed. The log is in `$TMPDIR`.
 
 use nix::time::ClockId;
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{Read, Result, Write};
 use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::FileExt;
 use std::os::unix::net::UnixStream;
+use std::thread;
 use std::time::{Duration, Instant};
-use std::{env, process, thread};
 
 /// The size in bytes of one call, on each hop and in the log.
 const CALL: usize = 128;
@@ -27,9 +27,7 @@ fn tcp_pair() -> Result<(TcpStream, TcpStream)> {
 
 /// Returns a file of zeros, so that a sync need not write metadata.
 fn create_log(size: usize) -> Result<File> {
-    let path = env::temp_dir().join(format!("chatroom-floor-{}", process::id()));
-    let mut log = File::create_new(&path)?;
-    fs::remove_file(path)?;
+    let mut log = tempfile::tempfile()?;
     log.write_all(&vec![0; size])?;
     log.sync_all()?;
     Ok(log)
