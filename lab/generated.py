@@ -187,7 +187,7 @@ class Search(object):
     def attempt(self, trial):   # type: (Case) -> None
         for _ in range(ATTEMPTS):
             meter = self.pacer.attempt(trial, pacing.Turn(), self.addresses, self.over)
-            if not (trial.may_be_late() and meter.is_starved()):
+            if not (trial.may_be_late() and meter.is_starved(trial.late_since)):
                 return
         trial.reset()   # its failure proves nothing
 

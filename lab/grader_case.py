@@ -49,6 +49,7 @@ class Case(object):
         self.violation = None   # of a checked script
         self.failed_start = False
         self.is_conclusive = False      # no delay can explain its faults
+        self.late_since = 0.0   # no delay before this time can explain them
         self.unmarked = None    # why it has no verdict
         self.is_starved = False     # the reason is a lack of CPU time
         self.note = None
@@ -192,6 +193,8 @@ class Case(object):
         self.violation = told.violation
         self.failed_start = told.failed_start
         self.is_conclusive |= told.is_unsafe
+        if told.unanswered_since:
+            self.late_since = now() - (time.time() - told.unanswered_since)
         if told.violation:
             self.faults.append(u"violates %s: %s" % (told.violation.name, told.violation.detail))
             err = re.sub(b"(?m)^(line [0-9]+|the script) violates .*", b"", err)

@@ -15,6 +15,7 @@ FAILURE = b"failure"    # why the master itself could not do its work
 STATUS = b"status"      # the script is over, with this exit status
 NO_START = b"no-start"      # a server has ended, or taken no connection, when it was started
 UNSAFE = b"unsafe"          # no delay can explain the violation, or the bypass
+UNANSWERED = b"unanswered"  # the Unix time of a request that timed out, although it depends on no other server
 BYPASS = b"bypass"          # of a probe: why proxies cannot serve the servers, or nothing if they can
 VIOLATION = b"violation"    # `LINE PROPERTY DETAIL` of a checked script; line 0 is its end
 
@@ -53,6 +54,7 @@ class Journal(object):
         self.errors = [text for kind, text in records if kind == ERROR]
         self.failures = [text for kind, text in records if kind == FAILURE]
         self.is_unsafe = any(kind == UNSAFE for kind, _ in records)
+        self.unanswered_since = next((float(text) for kind, text in records if kind == UNANSWERED), 0.0)
         self.failed_start = any(kind == NO_START for kind, _ in records)
         self.violation = next((Violated(text) for kind, text in records if kind == VIOLATION), None)
         self.bypass = next((text for kind, text in records if kind == BYPASS), None)

@@ -55,7 +55,7 @@ def run_until_judged(case, attempt, stopping):      # type: (Case, Callable[[Tur
     spins = False
     for runs in itertools.count(1):
         meter = attempt(turn)
-        if stopping.is_set() or not (case.may_be_late() and meter.is_starved()):
+        if stopping.is_set() or not (case.may_be_late() and meter.is_starved(case.late_since)):
             return
         blames_machine = turn.alone or meter.is_starved_from_outside()
         spins = spins or meter.spins()

@@ -27,12 +27,16 @@ class Peak(object):
     def __init__(self):     # type: () -> None
         self.recent = []    # type: list[tuple[float, float]]
         self.value = 0.0
+        self.exceeded_at = float("-inf")    # the end of the last window whose sum was above LIMIT
 
     def add(self, begin, end, amount):      # type: (float, float, float) -> None
         """Always keeps the previous amount, since one wait may straddle two intervals."""
         older = [each for each in self.recent[:-1] if each[0] >= end - WINDOW]
         self.recent = older + self.recent[-1:] + [(begin, max(0.0, amount))]
-        self.value = max(self.value, sum(each for _, each in self.recent))
+        total = sum(each for _, each in self.recent)
+        self.value = max(self.value, total)
+        if total > LIMIT:
+            self.exceeded_at = end
 
 
 class Meter(object):
@@ -53,8 +57,8 @@ class Meter(object):
         self.outside_delay = Peak()     # what is left without the share of the grader's other runs
         self.had_busy_neighbour = False
 
-    def is_starved(self):   # type: () -> bool
-        return self.delay.value > LIMIT
+    def is_starved(self, since=0.0):    # type: (float) -> bool
+        return self.delay.exceeded_at >= since
 
     def is_starved_from_outside(self):      # type: () -> bool
         return self.outside_delay.value > LIMIT and not self.had_busy_neighbour

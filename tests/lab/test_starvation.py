@@ -142,6 +142,20 @@ class Repeating(unittest.TestCase):
         self.assertEqual(self.outcome([(2, 0, 9)] * 2, passes_in=2), ("correct", [False] * 2))
         self.assertEqual(self.outcome([(2, 0, 9)], is_conclusive=True), ("wrong", [False]))
 
+    def test_only_load_after_a_request_excuses_the_missing_reply(self):
+        for load_begins in range(0, 30, 5):
+            case = Case("one", ROOT, ROOT, argparse.Namespace(jobs=None))
+
+            def attempt(_):
+                case.faults, case.late_since = ["no reply"], 20
+                run = Run()
+                for step in range(int(30 / STEP)):
+                    run.step({1: (0.001, 0.9 * STEP if 0 <= step * STEP - load_begins < 2 else 0.0)})
+                return run.meter
+
+            runner.run_until_judged(case, attempt, threading.Event())
+            self.assertEqual(case.is_starved, load_begins >= 20, load_begins)
+
     def test_a_server_that_spins_is_judged_by_one_run_alone(self):
         self.assertEqual(self.outcome([(30, 0, 2)] * 2), ("wrong", [False, True]))
 

@@ -4,7 +4,9 @@ While it waits, it *probes*: it asks the servers `alive` or `get`, and has the r
 """
 import contextlib
 import re
+import time
 
+import journal
 import texts
 from master_commands import Command
 from master_constants import CONNECT_AFTER
@@ -109,6 +111,7 @@ class CheckedChat(Checked):
     @contextlib.contextmanager
     def promptly(self, pid, action):    # type: (int, str) -> Iterator[None]
         seconds = REPLY_LIMIT + self.chat.deadlines.slack
+        asked_at = time.time()      # the grader may run under Python 2, which has no monotonic clock
         end_of_step = self.deadline
         self.deadline = self.limit(seconds)
         try:
@@ -116,6 +119,8 @@ class CheckedChat(Checked):
         except TimedOut:
             if now() >= end_of_step:
                 raise
+            if not self.has_failed:
+                self.journal.record(journal.UNANSWERED, "%f" % asked_at)
             raise Violation(REPLIES, "server %d has not %s within %.0f s%s"
                             % (pid, action, seconds, texts.label(self.partial_replies([pid]))))
         finally:
