@@ -73,7 +73,7 @@ class Runs(Bench):
             self.assertEqual((told.violation.line, told.violation.name, told.is_unsafe), expected)
 
     def test_a_server_that_never_starts_in_repeated_runs_without_namespaces(self):
-        self.change("lab/runner.py", "case.may_be_late() and meter.is_starved()", "runs == 1")
+        self.change("lab/runner.py", "case.may_be_late() and meter.is_starved(case.late_since)", "runs == 1")
         os.mkdir(self.path("ann"))
         self.write("ann/process", "#!/bin/sh\nexit 1\n", 0o755)
         command = [sys.executable, "grading.py", "--submission=ann", "--lab=chat", "--seeds=2"]
