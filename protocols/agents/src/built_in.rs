@@ -1,10 +1,23 @@
 //! Recognizes the built-in agent types, for which servers do more than the trait `Agent` asks.
 
 use crate::agent_type::{AgentType, AnyAgent};
+use crate::composition::AgentSpec;
 use crate::entities::{Entities, EntityExtension};
 use crate::extension::{BucketExtension, Extension, Policy};
 use crate::types::{Locks, Store, unframe};
 use core::any::Any;
+
+const ENTITY: &str = "entity";
+
+impl AgentSpec {
+    pub(crate) fn entity_type(name: &str) -> Self {
+        Self::new(name, ENTITY)
+    }
+
+    pub(crate) fn is_entity_type(&self) -> bool {
+        self.kind == ENTITY
+    }
+}
 
 impl dyn AnyAgent {
     pub(crate) fn extension(&self) -> Option<&impl BucketExtension> {

@@ -24,8 +24,6 @@ pub(super) const MAX_TABLE: usize = 4 << 20;
 const RESET: &str = "reset ";
 /// The `@grid want` item that asks `plan` for steps that a program can read.
 pub(super) const TYPED_STEPS: &str = "typed-steps";
-/// The agent type of entities.
-const ENTITY: &str = "entity";
 /// The most entity types after a change. Each has a route to each, so the work of a plan grows with
 /// the square of their number. Even with the shortest names, few more would fit into [`MAX_TABLE`].
 const MAX_ENTITY_TYPES: usize = 400;
@@ -121,13 +119,13 @@ impl Composition {
             voters,
             // An agent without `shards` could never be split.
             shards: Some(1),
-            ..AgentSpec::new(name, ENTITY)
+            ..AgentSpec::entity_type(name)
         }));
     }
 
     /// Checks the routes among the entity types before any time is spent on creating them.
     fn check_entity_routes(&self) -> Result<(), String> {
-        let types = self.agents.iter().filter(|agent| agent.kind == ENTITY);
+        let types = self.agents.iter().filter(|agent| agent.is_entity_type());
         let count = types.clone().count();
         if count > MAX_ENTITY_TYPES {
             return Err(format!(
@@ -190,7 +188,7 @@ impl Planner<'_> {
                 goal.agents.push(spec.parse::<AgentSpec>()?);
             } else if line == "keep-types" {
                 let agents = self.groups.directory.table.wanted();
-                let present = agents.filter(|agent| agent.kind == ENTITY);
+                let present = agents.filter(|agent| agent.is_entity_type());
                 for (index, agent) in present.enumerate() {
                     entity_types.entry(&*agent.name).or_insert((number, index));
                 }

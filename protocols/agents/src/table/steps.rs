@@ -160,14 +160,14 @@ impl TableEntry {
         let mut steps = Vec::new();
         let mut was = self.spec.clone();
         // An entity type's route to a new one comes with that type, and is no step of its own.
-        for new in added.iter().filter(|_| spec.kind == "entity") {
+        for new in added.iter().filter(|_| spec.is_entity_type()) {
             let route = was.routes.entry(new.name.clone());
             route.or_insert_with(|| [new.name.clone()].into());
         }
         let spare = || self.groups.iter().filter(|group| group.is_spare);
         let initial_voters = servers(spare().flat_map(Group::hosts));
         if self.is_spare() {
-            let kind = if spec.kind == "entity" {
+            let kind = if spec.is_entity_type() {
                 Kind::AddEntityType
             } else {
                 Kind::Other
@@ -283,7 +283,7 @@ impl Table {
                 .get(&*spec.name)
                 .is_some_and(|agent| agent.is_spare())
         };
-        let entity_types = self.goal.iter().filter(|spec| spec.kind == "entity");
+        let entity_types = self.goal.iter().filter(|spec| spec.is_entity_type());
         let new: Vec<_> = entity_types.filter(is_new).collect();
         for spec in &self.goal {
             if let Some(agent) = by_name.remove(&*spec.name) {
