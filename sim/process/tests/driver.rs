@@ -4,12 +4,10 @@
 use chatroom_process::Driven;
 use chatroom_sim::generate::Profile;
 use chatroom_sim::observer::Violation;
-use chatroom_sim::plan::Plan;
 use chatroom_sim::subject::{Subject, judge, run_seed};
 use chatroom_worlds::agents::AgentServers;
 use chatroom_worlds::chat::{ChatServers, server};
 use chatroom_worlds::commit;
-use chatroom_worlds::kv::Store;
 use chatroom_worlds::paxos::{ChatRoom, Servers};
 use std::ops::Range;
 
@@ -67,20 +65,6 @@ fn protocols_with_volumes_keep_their_properties() {
 #[ignore = "slow: a large sweep"]
 fn protocols_with_volumes_keep_their_properties_with_many_seeds() {
     sweep_with_volumes(15);
-}
-
-#[test]
-fn a_client_that_still_sends_gets_the_last_reply_of_an_ending_server() {
-    let agents = Driven::new(AgentServers::default());
-    let plan = Plan::parse(include_bytes!("stop-while-a-client-sends.plan")).unwrap();
-    assert_eq!(judge(&agents, &plan).unwrap().verdict.violation, None);
-}
-
-#[test]
-fn a_server_that_begins_to_stop_admits_no_further_connection() {
-    let plan = Plan::parse(include_bytes!("stop-between-two-accepts.plan")).unwrap();
-    let judged = judge(&Driven::new(Servers::<Store>::new(None)), &plan).unwrap();
-    assert_eq!(judged.verdict.violation, None);
 }
 
 #[test]

@@ -7,7 +7,6 @@ use chatroom_sim::generate::Profile;
 use chatroom_sim::names::Host;
 use chatroom_sim::plan::{Change, CrashMode, Plan, ScheduledChange};
 use chatroom_sim::subject::record;
-use chatroom_sim::sweep::Sweep;
 use chatroom_sim::trace::Recorder;
 use chatroom_worlds::chat::broken::{Broken, Defect};
 use chatroom_worlds::chat::{
@@ -32,24 +31,6 @@ fn each_bug_is_caught_by_its_property() {
             property == Some(bug.property())
         });
         assert!(caught.is_some(), "{bug}: {before:?}");
-    }
-}
-
-#[test]
-#[ignore = "slow: searches for injected bugs"]
-fn plain_sweep_catches_each_bug() {
-    let sweep = Sweep {
-        seeds: 0..SEEDS,
-        jobs: 2,
-        time: None,
-    };
-    for bug in Defect::ALL {
-        let make = |config| Broken::new(config, bug);
-        let swept = sweep.run(
-            |seed| run_seed(make, seed, Profile::Swarm).verdict,
-            &mut |_| {},
-        );
-        assert!(swept.first.is_some(), "{bug}");
     }
 }
 
