@@ -45,9 +45,9 @@ EXIT STATUS
     0  success
     1  the command failed
     2  the command line is wrong
-    3  the server was crashed by a master's `crash` command
-    4  the server was stopped before everything accepted had arrived
-    5  the server cannot run with what its files contain")]
+    3  a client sent `crash` to the server
+    4  the server was stopped before all accepted messages were delivered
+    5  the server's stored state is damaged, or does not match the options or the program")]
 struct Arguments<C: Subcommand> {
     #[command(subcommand)]
     command: C,

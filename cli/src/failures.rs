@@ -16,7 +16,7 @@ use std::process::ExitCode;
 /// Where plans of failing runs are saved.
 #[derive(Debug, Args)]
 pub struct Failures {
-    /// The folder for plans of failing runs.
+    /// The directory in which to save a failing run's plan (its schedule of requests and faults).
     #[arg(long, value_name = "FOLDER", default_value = "sim-failures")]
     pub failures: PathBuf,
 }

@@ -134,7 +134,7 @@ where
 fn commands<S: Args>(program: &'static str, others: impl IntoIterator<Item = Command>) -> Command {
     let sim = sim::Commands::<S>::augment_subcommands(Command::new("sim"));
     let sim = sim
-        .about("Simulate grids, from seeds or from a plan")
+        .about("Simulate a grid from random seeds or a saved plan")
         .long_about(None);
     let sim = sim.subcommand_required(true).arg_required_else_help(true);
     let program = Command::new(program).subcommand_required(true);

@@ -15,7 +15,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-/// Run one server of a grid.
+/// Run one server of a grid (a fully connected cluster).
 #[derive(Debug, Args)]
 pub struct Serve {
     /// The server's id, from 0 to N - 1.
@@ -27,20 +27,20 @@ pub struct Serve {
     /// The port for clients.
     #[arg(value_name = "PORT")]
     pub port: u16,
-    /// The IP address of all servers of the grid. An address that other machines can reach also
-    /// requires --expose and --insecure.
+    /// The IP address on which all servers of the grid listen. An address that other machines can
+    /// reach also requires --expose and --insecure.
     #[arg(long, default_value = "127.0.0.1")]
     pub host: IpAddr,
-    /// The link port of server 0; further servers use the ports after it.
+    /// The port on which server 0 accepts links from peers. Server ID uses this port + ID.
     #[arg(long, default_value_t = 20_000)]
     pub base_port: u16,
-    /// The runtime of the server. It makes no difference to clients and peers.
+    /// The server's I/O runtime. The choice makes no difference to clients and peers.
     #[arg(long, value_enum, default_value = "std")]
     pub runtime: Runtime,
-    /// The directory for stored state.
+    /// The directory for persistent state.
     #[arg(long, value_name = "DIR")]
     pub state: Option<PathBuf>,
-    /// The verbosity of the log on standard error.
+    /// The log level on standard error.
     #[arg(long, value_enum, default_value = "info")]
     pub log: Verbosity,
     /// Serve Prometheus metrics, `/healthz` and `/readyz` on this address. An address that other
@@ -49,21 +49,21 @@ pub struct Serve {
     pub metrics: Option<SocketAddr>,
 }
 
-/// The flags that allow a server to listen on other than loopback addresses, as in `chatroom
-/// serve`.
+/// The flags that allow a server to listen on non-loopback addresses, as in `chatroom serve`.
 #[derive(Clone, Copy, Debug, Default, Args)]
 #[non_exhaustive]
 pub struct Exposure {
-    /// Allow addresses that other machines can reach. For --host, this also requires --insecure.
+    /// Allow listening on addresses that other machines can reach. Such a --host also requires
+    /// --insecure.
     #[arg(long)]
     pub expose: bool,
-    /// Allow such a --host although there is no TLS: anyone who can reach the ports can run all
-    /// commands.
+    /// With --expose, allow a --host that other machines can reach. There is no TLS, so anyone who
+    /// can reach the ports can run all commands.
     #[arg(long)]
     pub insecure: bool,
 }
 
-/// Run one server of a grid.
+/// Run one server of a grid (a fully connected cluster).
 #[derive(Debug, Args)]
 pub(crate) struct ServeCommand {
     #[command(flatten)]

@@ -37,7 +37,10 @@ pub struct Run {
     /// The random seed. The same seed and options always give the same run.
     #[arg(long)]
     seed: u64,
-    /// The faults to inject: calm, crash, members, chaos, bytes or swarm.
+    /// The faults to inject: calm (no random crashes or network faults), crash (servers crash and
+    /// restart), members (servers also leave and rejoin), bytes (corrupt data on links), chaos (all
+    /// faults except leaving, rejoining and corrupt data on links) or swarm (a random subset of
+    /// chaos for each seed).
     #[arg(long, default_value_t = Profile::Swarm)]
     profile: Profile,
     /// Save the run's plan (its schedule of requests and faults) in FILE, to be edited, replayed or
@@ -51,16 +54,16 @@ pub struct Run {
 /// Run a saved plan: a schedule of requests and faults.
 #[derive(Debug, Args)]
 pub struct Replay {
-    /// The plan's file, as saved by `run --output` or by a failing run.
+    /// The plan file, as written by `run --save` or by a failing run.
     pub plan: PathBuf,
 }
 
 /// Reduce a failing plan to a smaller one that violates the same property.
 #[derive(Debug, Args)]
 pub struct Shrink {
-    /// The plan's file, as saved by `run --output` or by a failing run.
+    /// The plan file, as written by `run --save` or by a failing run.
     pub plan: PathBuf,
-    /// Write the smaller plan to FILE instead of replacing the old one.
+    /// Write the smaller plan to FILE instead of overwriting PLAN.
     #[arg(long = "into", visible_alias = "output", value_name = "FILE")]
     output: Option<PathBuf>,
     /// The time limit for trying smaller plans.
@@ -68,23 +71,26 @@ pub struct Shrink {
     time: Duration,
 }
 
-/// Print every event in the run of a plan.
+/// Run a saved plan and print every event.
 #[derive(Debug, Args)]
 pub struct Trace {
-    /// The plan's file, as saved by `run --output` or by a failing run.
+    /// The plan file, as written by `run --save` or by a failing run.
     pub plan: PathBuf,
     /// The output format.
     #[arg(long, value_enum, default_value = "text")]
     pub format: OutputFormat,
 }
 
-/// Run each seed twice and compare all events.
+/// Run each seed twice and check that both runs have the same events.
 #[derive(Debug, Args)]
 pub struct CheckDeterminism {
     /// The seeds: the first N, or from A up to but not including B.
     #[arg(long, value_parser = range, value_name = "N|A..B", default_value = "0..100")]
     seeds: Range<u64>,
-    /// The faults to inject: calm, crash, members, chaos, bytes or swarm.
+    /// The faults to inject: calm (no random crashes or network faults), crash (servers crash and
+    /// restart), members (servers also leave and rejoin), bytes (corrupt data on links), chaos (all
+    /// faults except leaving, rejoining and corrupt data on links) or swarm (a random subset of
+    /// chaos for each seed).
     #[arg(long, default_value_t = Profile::Swarm)]
     profile: Profile,
 }
@@ -106,15 +112,15 @@ pub enum Commands<S: Args> {
     Run(With<Run, S>),
     /// Simulate one run for each seed in a range, and report the first that violates a property.
     Sweep(With<SweepSeeds, S>),
-    /// Merge the reports of a sweep's shards and print the verdict.
+    /// Combine the reports of a sweep's shards, and print whether the whole sweep passed.
     Merge(Merge),
     /// Run a saved plan: a schedule of requests and faults.
     Replay(With<Replay, S>),
     /// Reduce a failing plan to a smaller one that violates the same property.
     Shrink(With<Shrink, S>),
-    /// Print every event in the run of a plan.
+    /// Run a saved plan and print every event.
     Trace(With<Trace, S>),
-    /// Run each seed twice and compare all events.
+    /// Run each seed twice and check that both runs have the same events.
     CheckDeterminism(With<CheckDeterminism, S>),
 }
 

@@ -29,29 +29,32 @@ pub struct SweepSeeds {
     /// The seeds: the first N, or from A up to but not including B.
     #[arg(long, value_parser = range, value_name = "N|A..B", default_value = "0..10000")]
     seeds: Range<u64>,
-    /// Run part I of N equal parts of the seeds, with I counted from 0. If only N is given, I is
-    /// the index in the Kubernetes Indexed Job, or the number of the task in the Slurm array,
+    /// Split the seeds into N equal shards, and run only shard I, counted from 0. If only N is
+    /// given, I is the Kubernetes Indexed Job's completion index, or else the Slurm array task id
     /// modulo N.
     #[arg(long, value_parser = shard, value_name = "I/N")]
     shard: Option<Shard>,
     /// The number of threads.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=256))]
     jobs: u16,
-    /// Start no new seed after this time, such as 60s or 2h.
+    /// Stop starting new seeds after this much wall-clock time, such as 60s or 2h.
     #[arg(long, value_parser = duration)]
     time: Option<Duration>,
-    /// The faults to inject: calm, crash, members, chaos, bytes or swarm.
+    /// The faults to inject: calm (no random crashes or network faults), crash (servers crash and
+    /// restart), members (servers also leave and rejoin), bytes (corrupt data on links), chaos (all
+    /// faults except leaving, rejoining and corrupt data on links) or swarm (a random subset of
+    /// chaos for each seed).
     #[arg(long, default_value_t = Profile::Swarm)]
     profile: Profile,
-    /// Print one line of JSON for `merge`, which gives the verdict. The exit status is then 0 even
-    /// if a property was violated.
+    /// Print the report as one line of JSON for `merge`. The sweep then exits with 0 even if a
+    /// property was violated, and `merge` reports the failure.
     #[arg(long)]
     json: bool,
     #[command(flatten)]
     failures: Failures,
 }
 
-/// Merge the reports of a sweep's shards and print the verdict.
+/// Combine the reports of a sweep's shards, and print whether the whole sweep passed.
 #[derive(Debug, Args)]
 pub struct Merge {
     /// Files with the output of `sweep --json`; standard input by default.

@@ -22,7 +22,7 @@ EXAMPLE
 EXIT STATUS
     0  every message was handled
     1  an answer begins with `error`, or no server answers
-    2  the command line or the grid's file is wrong")]
+    2  the command line or the grid file is wrong")]
 pub(crate) struct Ask {
     /// The agent's name in the grid file.
     agent: String,

@@ -65,8 +65,8 @@ WITHOUT A MAJORITY
 
 EXIT STATUS
     0  success
-    1  nothing was written
-    2  the command line or the grid's file is wrong")]
+    1  no backup was written
+    2  the command line or the grid file is wrong")]
 pub(crate) struct Backup {
     /// The file to write.
     file: PathBuf,
@@ -118,7 +118,7 @@ ONE AGENT
 EXIT STATUS
     0  success
     1  the backup was not restored
-    2  the command line or the grid's file is wrong")]
+    2  the command line or the grid file is wrong")]
 pub(crate) struct Restore {
     /// The file that `chatroom backup` wrote.
     file: PathBuf,

@@ -52,7 +52,7 @@ DNS NAMES
     old name.
 
 EXIT STATUS
-    0  created
+    0  the files were written
     1  a file already exists, is missing or can't be written
     2  the command line is wrong")]
 pub(crate) struct Cert {

@@ -49,8 +49,8 @@ TEXT
     multi-line paste. An input line that is not UTF-8 is skipped, and the exit status is then 1.
 
 EXIT STATUS
-    0  the chat ended, and every text was delivered
-    1  a text was not delivered, or the terminal can't be used
+    0  the chat ended, and every message was delivered
+    1  a message was not delivered, or the terminal can't be used
     2  the command line is wrong")]
 pub(crate) struct Chat {
     /// Your name: 1 to 24 letters (a-z), digits, _ or -. The default is your login name.

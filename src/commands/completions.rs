@@ -13,7 +13,7 @@ EXAMPLE
     chatroom completions bash > ~/.local/share/bash-completion/completions/chatroom
 
 EXIT STATUS
-    0  printed
+    0  the script was printed
     1  standard output could not be written
     2  the command line is wrong")]
 pub(crate) struct Completions {

@@ -21,7 +21,7 @@ pub(crate) struct Tls {
     /// The client's certificate, in PEM.
     #[arg(long, env = "CHATROOM_TLS_CERT", hide_env_values = true, value_name = "FILE", requires_all = ["tls_key", "tls_ca"])]
     tls_cert: Option<PathBuf>,
-    /// The private key of that certificate, in PEM.
+    /// The private key for --tls-cert, in PEM.
     #[arg(
         long,
         env = "CHATROOM_TLS_KEY",

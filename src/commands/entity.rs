@@ -62,8 +62,8 @@ EXIT STATUS
     0  success
     1  the command failed; it had no effect, unless only printing its result failed, or the
        handler had deferred its reply
-    2  the command line or the grid's file is wrong
-    3  the handler refused the call, or an import skipped keys that have other data
+    2  the command line or the grid file is wrong
+    3  the handler refused the call, or an import skipped keys that hold different data
     4  the command may have taken effect, or may still do so")]
 pub(crate) struct Entity {
     #[command(subcommand)]
@@ -101,7 +101,8 @@ enum Action {
         /// The type to list. If omitted, all types are listed, and each line begins with the type.
         #[arg(value_name = "TYPE")]
         entity_type: Option<String>,
-        /// Print `KEY STATUS` for each key that is parked or retrying.
+        /// Print `KEY STATUS` for each key whose oldest call is being retried, or is parked (not
+        /// tried again until `retry`).
         #[arg(long)]
         stuck: bool,
         /// Print `KEY STATUS` for each key that has a call in its mailbox.

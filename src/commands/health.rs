@@ -42,8 +42,8 @@ READY
     - Entities: in addition, a supervisor is attached to the server.
 
 EXIT STATUS
-    0  it is ready, or, with --live, its event loop runs
-    1  it is not
+    0  the server is ready or, with --live, its event loop is running
+    1  the check failed
     2  the command line is wrong")]
 pub(crate) struct Health {
     /// The server's metrics address, or the address of a gateway without TLS.

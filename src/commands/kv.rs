@@ -35,7 +35,7 @@ EXAMPLE
 EXIT STATUS
     0  success
     1  the command failed, and had no effect
-    2  the command line or the grid's file is wrong
+    2  the command line or the grid file is wrong
     3  the key has no value, or not the expected one
     4  the command may have taken effect, or may still do so")]
 pub(crate) struct Kv {
@@ -55,7 +55,7 @@ struct WriteOptions {
     /// no value.
     #[arg(long, value_name = "REVISION")]
     if_revision: Option<u64>,
-    /// Print the revision of the write. For a lock, that is its fencing token.
+    /// Print the revision of the write. For a lock, the revision is the fencing token.
     #[arg(long)]
     print_revision: bool,
 }

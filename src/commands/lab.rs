@@ -34,7 +34,7 @@ EXAMPLE
     python3 master.py < tests/message.input
 
 EXIT STATUS
-    0  written
+    0  the files were written
     1  a file could not be written, or exists with other contents
     2  the command line is wrong")]
 pub(crate) struct Lab {

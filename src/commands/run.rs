@@ -22,7 +22,7 @@ EXAMPLE
 EXIT STATUS
     0  stopped by SIGINT or SIGTERM
     1  the application, a local server or the HTTP gateway cannot start
-    2  the command line or the grid's file is wrong")]
+    2  the command line or the grid file is wrong")]
 pub(crate) struct Run {
     #[command(flatten)]
     options: chatroom_run::Options,

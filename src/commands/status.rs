@@ -16,7 +16,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Show the status of all servers of a group.
 ///
-/// You only need to name one server if it was started with --grid, because it knows the addresses
+/// If the servers were started with --grid, naming one is enough, because each knows the addresses
 /// of the others. An unreachable server is shown as its peers see it.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
@@ -67,8 +67,8 @@ JSON
 
 EXIT STATUS
     0  every server that was asked answered and is ready, and all see each other
-    1  a server has a `!`, none answered, or a file can't be read
-    2  the command line or the grid's file is wrong")]
+    1  a server has a problem (marked `!`), no server answered, or a file can't be read
+    2  the command line or the grid file is wrong")]
 pub(crate) struct Status {
     /// Print one line of JSON, with all fields of each server's status.
     #[arg(long)]

@@ -25,8 +25,8 @@ EXAMPLE
     dmesg --follow | chatroom say --server 10001 --as kernel --room logs
 
 EXIT STATUS
-    0  the server accepted every text
-    1  no server answers, or it refused a text
+    0  the server accepted every message
+    1  no server answers, or the server refused a message
     2  the command line is wrong")]
 pub(crate) struct Say {
     /// The message. If omitted, each line of standard input is sent as a message.
@@ -53,7 +53,7 @@ EXAMPLE
     chatroom watch --texts --count 1
 
 EXIT STATUS
-    0  COUNT texts were printed, or standard output was closed
+    0  COUNT messages were printed, or standard output was closed
     1  no server answers, or the connection was lost
     2  the command line is wrong")]
 pub(crate) struct Watch {

@@ -61,9 +61,9 @@ EXAMPLE
         chatroom test bank.py --old HEAD --from bank.backup --deny-warnings
 
 EXIT STATUS
-    0  no violation and, with --deny-warnings, no warning that is not accepted
+    0  no violation and, with --deny-warnings, no warnings except accepted ones
     1  an invariant was violated, a handler failed, the new code breaks a task, a call was never
-       answered, or --deny-warnings met a warning
+       answered, or --deny-warnings turned a warning into a failure
     2  the command line is wrong, or the application, the plan or the backup could not be loaded")]
 pub(crate) struct Test {
     /// The application: a Python file, or an executable built with chatroom-entity.

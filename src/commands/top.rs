@@ -34,9 +34,9 @@ EXAMPLE
         chatroom top --grid grid.toml
 
 EXIT STATUS
-    0  it was ended by a key, or the printed table has no `!`
-    1  the printed table has a `!` or no server answered; a file or the terminal can't be used
-    2  the command line or the grid's file is wrong")]
+    0  you quit the view, or the printed table shows no problem (marked `!`)
+    1  the printed table has a `!`, no server answered, or a file or the terminal can't be used
+    2  the command line or the grid file is wrong")]
 pub(crate) struct Top {
     /// The delay between a reply and the next request, such as 500ms or 2s.
     #[arg(long, value_parser = duration, default_value = "1s")]

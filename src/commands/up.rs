@@ -63,7 +63,7 @@ EXAMPLE
 EXIT STATUS
     0  shut down by SIGINT, SIGTERM or SIGHUP
     1  a port is in use, a file can't be used, or a resource is not available
-    2  the command line, the grid's file or the script is wrong")]
+    2  the command line, the grid file or the script is wrong")]
 pub(crate) struct Up {
     /// The number of servers.
     #[arg(value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..=i64::from(MAX_SERVERS)))]
@@ -116,7 +116,7 @@ pub(crate) struct Up {
     /// The page's certificate, instead of the one in the grid file.
     #[arg(long, value_name = "FILE", requires_all = ["grid", "tls_key"])]
     tls_cert: Option<PathBuf>,
-    /// The private key of that certificate.
+    /// The private key for --tls-cert.
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
     tls_key: Option<PathBuf>,
     /// Show a past run: recordings made by `serve --record`, one file per server, or the output of

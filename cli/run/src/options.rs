@@ -73,7 +73,7 @@ pub(crate) struct HttpsOptions {
     /// `tls-cert`].
     #[arg(long, value_name = "FILE", requires_all = ["http", "http_key"])]
     pub(crate) http_cert: Option<PathBuf>,
-    /// The private key of that certificate, in PEM.
+    /// The private key for --http-cert, in PEM.
     #[arg(long, value_name = "FILE", requires = "http_cert")]
     pub(crate) http_key: Option<PathBuf>,
     /// In a grid with TLS, do not ask HTTPS clients for certificates. The application's

@@ -43,7 +43,7 @@ THE FILE
     Parent directories follow the umask, so that several users can share them.
 
 EXIT STATUS
-    0  the file is valid, perhaps with warnings, or was printed
+    0  the file is valid, perhaps with warnings, or the requested output was printed
     1  the file or standard output could not be used
     2  the file or the command line is wrong")]
 pub struct GridCommand {

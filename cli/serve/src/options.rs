@@ -134,7 +134,7 @@ pub(crate) struct ServeOptions {
     /// This server's failure domain, unless the grid file sets its `zone` (--protocol agents only).
     ///
     /// Use this where a scheduler, such as Kubernetes, decides where a server runs. If one server
-    /// has this option, all need it.
+    /// has this option, every server of the grid needs it.
     #[arg(long, env = "CHATROOM_ZONE", value_name = "NAME", value_parser = crate::agent_types::zone)]
     pub(crate) zone: Option<String>,
     /// The order in which servers deliver messages (--protocol chat only).
@@ -217,7 +217,7 @@ pub(crate) struct ServeOptions {
     /// it uses `target/state`.
     #[arg(long, env = "CHATROOM_STATE", value_name = "DIR")]
     pub(crate) state: Option<PathBuf>,
-    /// The runtime of the server. It makes no difference to clients and peers.
+    /// The server's I/O runtime. The choice makes no difference to clients and peers.
     #[arg(long, env = "CHATROOM_RUNTIME", value_enum, default_value = "std")]
     pub(crate) runtime: Runtime,
     /// The IP address on which all servers of the grid accept links and clients when --grid is not

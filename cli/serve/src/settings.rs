@@ -93,10 +93,11 @@ macro_rules! settings {
                 )]
                 $option: $option_kind,
             )*
-            /// Maximum number of bytes of buffered requests and unsent replies of all clients
-            /// together. Near the limit clients are paused, and at the limit those that hold the
-            /// most are disconnected. The default is 256 MiB, or four times the largest buffer of
-            /// one client if that is more.
+            /// Maximum number of bytes of requests and unsent replies that this server buffers for
+            /// all clients together. Above a quarter of the limit, the server pauses reading from
+            /// clients with large requests or unread replies. At the limit, it disconnects the
+            /// clients that use the most memory. The default is four times the largest of
+            /// --max-replies, --max-watch and the maximum request size, but at least 256 MiB.
             #[arg(
                 id = CLIENT_MEMORY, long = CLIENT_MEMORY, env = "CHATROOM_MAX_CLIENT_MEMORY",
                 value_name = "MAX", help_heading = "Limits", value_parser = size::<usize>
@@ -296,7 +297,7 @@ settings! {
         text: usize = size::<usize>, "max-message", "CHATROOM_MAX_MESSAGE",
             "Maximum message size in bytes. Larger requests from clients are rejected with an error.";
         unidentified: usize, "max-unidentified", "CHATROOM_MAX_UNIDENTIFIED",
-            "Maximum number of connections at each port that have not yet identified themselves or sent a valid command. At the limit, new connections wait until one of these can be closed.";
+            "Maximum number of connections at each port that have not yet identified themselves or sent a valid command. At the limit, new connections wait until an unidentified connection can be closed.";
         masters: usize, "max-clients", "CHATROOM_MAX_CLIENTS",
             "Maximum number of connected clients, counted from their first valid command. At the limit, a new client replaces one that has been idle for 10 s, or is refused.";
         accepts: u32, "max-accepts", "CHATROOM_MAX_ACCEPTS",
@@ -306,7 +307,7 @@ settings! {
         lag: usize = size::<usize>, "max-lag", "CHATROOM_MAX_LAG",
             "Maximum number of bytes queued for a peer. A peer that falls further behind is disconnected, and may reconnect.";
         replies: usize = size::<usize>, "max-replies", "CHATROOM_MAX_REPLIES",
-            "Number of bytes of unsent replies to a client at which the server stops reading its requests.";
+            "Number of bytes of unsent replies to a client at which the server stops reading that client's requests.";
         watch: usize = size::<usize>, "max-watch", "CHATROOM_MAX_WATCH",
             "Maximum number of bytes of unsent events for a watching client. A client that falls further behind is disconnected.";
     }
@@ -322,11 +323,11 @@ settings! {
         greeting, "greeting", "CHATROOM_GREETING",
             "Milliseconds within which a new link must send a valid line";
         dial, "dial", "CHATROOM_DIAL",
-            "Timeout of a dial in milliseconds";
+            "Milliseconds after which an attempt to connect to a peer times out";
         backoff_min, "backoff-min", "CHATROOM_BACKOFF_MIN",
-            "Milliseconds before the first redial of a peer; doubled after every failure";
+            "Milliseconds before the first attempt to reconnect; doubled after every failure";
         backoff_max, "backoff-max", "CHATROOM_BACKOFF_MAX",
-            "Maximum milliseconds before a redial";
+            "Maximum milliseconds between attempts to reconnect to a peer";
     }
 }
 

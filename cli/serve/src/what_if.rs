@@ -19,7 +19,7 @@ EXAMPLE
     chatroom grid what-if new.toml recordings/*
 
 EXIT STATUS
-    0  no reply differs
+    0  every reply matches the recording
     1  a reply differs, or a file is not a recording of a server with agents
     2  the file or the command line is wrong")]
 #[non_exhaustive]

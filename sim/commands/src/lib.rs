@@ -154,14 +154,14 @@ EXIT STATUS
     1  a property was violated, or the plan could not be read
     2  the command line is wrong")]
     Trace(With<Trace>),
-    /// Run each seed twice and compare all events.
+    /// Run each seed twice and check that both runs have the same events.
     #[command(after_long_help = "\
 EXAMPLE
     chatroom sim check-determinism --seeds 0..1000 --profile chaos
 
 EXIT STATUS
-    0  every seed did the same twice
-    1  one did not
+    0  both runs of every seed had the same events
+    1  the two runs of a seed differed
     2  the command line is wrong")]
     CheckDeterminism(With<CheckDeterminism>),
     Explore(Explore),
@@ -175,8 +175,8 @@ EXAMPLE
         chatroom sim sweep --broken twice
 
 EXIT STATUS
-    0  they were listed
-    1  they could not be printed
+    0  the bugs were listed
+    1  standard output could not be written
     2  the command line is wrong")]
     Broken {
         /// The protocol of the servers.

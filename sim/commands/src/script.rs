@@ -30,8 +30,8 @@ EXAMPLE
         chatroom sim script course/tests/message.input --format html --output run.plan > run.html
 
 EXIT STATUS
-    0  all printed what was expected; with --print, --output or --format, no error was reported
-    1  one did not, or a file could not be read
+    0  every output was as expected; with --print, --output or --format, no error was reported
+    1  a script failed, or a file could not be read
     2  the command line is wrong")]
 pub(super) struct Script {
     /// The scripts. The output of NAME.input is compared with NAME.output in the same directory.

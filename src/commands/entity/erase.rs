@@ -13,12 +13,13 @@ use std::time::Duration;
 /// role `admin`.
 ///
 /// This removes a key's state, items, index entries, events, pending work, dead letters and the
-/// results kept for retries. No handler runs, and waiting callers get an error. It can't be undone.
+/// results kept for retries. No handler runs, and waiting callers get an error. Erasing can't be
+/// undone.
 ///
-/// Keys that are not found are reported, but are not an error, so the command is safe to repeat. It
-/// returns once the data is gone from the files of every running server, and lists the servers that
-/// are down. Erasing makes each server rewrite all its files, so pass many keys to a single
-/// command.
+/// Keys that are not found are reported, but are not an error, so the command is safe to repeat.
+/// The command returns once the data is gone from the files of every running server, and lists the
+/// servers that are down. Erasing makes each server rewrite all its files, so pass many keys to a
+/// single command.
 #[derive(Debug, Args)]
 pub(super) struct Erase {
     /// How long to wait for the entities' running tasks to end, and for the files to be rewritten.

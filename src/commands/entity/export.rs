@@ -62,9 +62,9 @@ OUTPUT
     `schedule` is a cron expression, or an interval in milliseconds.
 
 EXIT STATUS
-    0  the export is complete, even if it has found nothing
-    1  it is incomplete, or nothing was printed
-    2  the command line or the grid's file is wrong")]
+    0  the export is complete, even if it is empty
+    1  the export is incomplete, or nothing was printed
+    2  the command line or the grid file is wrong")]
 pub(super) struct Export {
     /// The type to export. If omitted, all types are exported.
     #[arg(value_name = "TYPE")]

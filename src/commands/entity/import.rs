@@ -53,11 +53,11 @@ INPUT
     dead letters and pending work are not imported.
 
 EXIT STATUS
-    0  each entity of the input now has its state and items
-    1  the command failed, and has imported nothing
-    2  the command line or the grid's file is wrong
-    3  some keys have other data and were skipped; the rest are imported
-    4  the import is incomplete: repeat it")]
+    0  every entity in the input now has the given state and items
+    1  the command failed, and nothing was imported
+    2  the command line or the grid file is wrong
+    3  keys that already hold different data were skipped; the rest were imported
+    4  the import is incomplete: run it again")]
 pub(super) struct Import {
     /// The file to read. If omitted or `-`, standard input is read.
     file: Option<PathBuf>,

@@ -51,7 +51,7 @@ EXIT STATUS
     1  a port is in use, or a resource is not available
     2  the command line or the configuration is wrong
     3  a client sent `crash`
-    5  the stored state does not fit the configuration")]
+    5  the stored state does not match the configuration")]
 pub(crate) struct Ovid {
     /// The configuration.
     #[arg(value_name = "CONFIG")]
