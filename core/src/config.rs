@@ -44,8 +44,8 @@ pub const BACKOFF_RETURNING_PEER: Duration = Duration::from_millis(900);
 /// Tolerance for late wake-ups. If the driver does not call the server for a heartbeat interval
 /// plus this time, the server concludes that its process was suspended (stopped, or not scheduled).
 pub const WAKEUP_SLACK: Duration = Duration::from_millis(50);
-/// How long broadcasting clients wait for a lagging peer that reads nothing. For a peer beyond
-/// three quarters of [`Limits::lag`], [`PROGRESS_TIMEOUT`] applies as well.
+/// How long broadcasting clients wait for a lagging peer that reads nothing. For a peer that lags
+/// by three quarters of [`Limits::lag`], [`PROGRESS_TIMEOUT`] applies as well.
 pub const STALL: Duration = Duration::from_millis(50);
 /// How long broadcasting clients wait for a peer to read another [`PROGRESS_STEP`] bytes, once the
 /// peer lags by three quarters of [`Limits::lag`].
@@ -54,14 +54,15 @@ pub const STALL: Duration = Duration::from_millis(50);
 /// in large, infrequent steps.
 pub const PROGRESS_TIMEOUT: Duration = Duration::from_millis(2500);
 /// How many bytes a lagging peer must accept within [`PROGRESS_TIMEOUT`] to count as making
-/// progress. It exceeds the 32 KiB that Linux may still accept for a peer that reads nothing.
+/// progress. The value exceeds the 32 KiB that Linux may still accept for a peer that reads
+/// nothing.
 pub const PROGRESS_STEP: u32 = 64 << 10;
 /// The minimum silence after which a peer's heartbeat is overdue. It allows for peers that send a
 /// heartbeat only every 500 ms.
 ///
-/// An overdue peer is not suspected yet, but it loses the benefit of [`PROGRESS_TIMEOUT`], and a
-/// new link with its id replaces its current link. [`Times::overdue`] adjusts this value for longer
-/// heartbeat intervals.
+/// An overdue peer is not suspected yet, but broadcasting clients no longer wait
+/// [`PROGRESS_TIMEOUT`] for it, and a new link with its id replaces its current link.
+/// [`Times::overdue`] adjusts this value for longer heartbeat intervals.
 pub const OVERDUE: Duration = Duration::from_millis(600);
 /// How late a heartbeat may be before it is overdue.
 pub const HEARTBEAT_SLACK: Duration = Duration::from_millis(150);
@@ -91,8 +92,8 @@ pub const LATE_HELLO_TIMEOUT: Duration = Duration::from_millis(200);
 /// How many bytes of a peer's broadcasts trigger an acknowledgement ahead of the next heartbeat. An
 /// eighth of [`Limits::lag`] is used if that is less.
 ///
-/// Each acknowledgement wakes the sender, so they should be rare. But the sender retains
-/// unacknowledged broadcasts only up to its lag limit.
+/// Each acknowledgement wakes the sender, so acknowledgements should be rare, yet arrive before the
+/// unacknowledged broadcasts reach the sender's lag limit.
 pub const ACK_EVERY: u64 = 4 << 20;
 /// The reconnect interval for a peer that runs another protocol or belongs to another grid.
 ///
@@ -143,8 +144,8 @@ pub struct Config<O = ()> {
     /// names refuse each other. An empty name, the default, matches every grid.
     pub grid: Box<str>,
     /// The client addresses of all servers in order of id, separated by commas, with `-` for an
-    /// unknown one: `192.0.2.1:10000,-`. The `status` reply passes the list on to clients. Empty by
-    /// default, which omits it.
+    /// unknown one: `192.0.2.1:10000,-`. The `status` reply passes the list on to clients. By
+    /// default the list is empty and omitted.
     pub clients: Box<str>,
     /// The seed for the jitter of reconnect delays, and for the protocol's [random
     /// numbers](crate::Context::random). Defaults to 0. Servers may share a seed, because each
@@ -210,7 +211,7 @@ pub struct Times {
     /// `backoff_min`.
     ///
     /// A lower cap finds a restarted peer sooner, but uses more CPU time while the peer is down.
-    /// Delays can exceed it for flapping or incompatible peers, and while many peers are down.
+    /// Delays can exceed the cap for flapping or incompatible peers, and while many peers are down.
     pub backoff_max: Duration,
 }
 
@@ -301,9 +302,9 @@ pub struct Limits {
     pub accepts: u32,
     /// The backpressure threshold in bytes. Defaults to 1 MiB.
     ///
-    /// The server stops reading from clients that cause broadcasts or disk writes while a queue
-    /// exceeds this size. That applies to the disk's queue, and to the queue of any peer that is
-    /// still reading. A higher value absorbs larger bursts, but adds memory use and queueing delay.
+    /// The server stops reading from clients that cause broadcasts or disk writes while this size
+    /// is exceeded by the disk's queue, or by the queue of any peer that is still reading. A higher
+    /// value absorbs larger bursts, but adds memory use and queueing delay.
     pub high_water: usize,
     /// The maximum number of bytes queued for one peer, not counting a single message that alone
     /// exceeds the limit. Defaults to 32 MiB, and must be at least `high_water`.
@@ -315,7 +316,7 @@ pub struct Limits {
     /// How many bytes of replies may be queued for a client before the server stops reading its
     /// requests. Defaults to 256 KiB.
     ///
-    /// Reading resumes when the queue has drained to half of this. A higher limit allows deeper
+    /// Reading resumes when the queue has drained to half the limit. A higher limit allows deeper
     /// pipelining, but lets each slow client hold more memory. The limit is at most 4 KiB for a
     /// client without a connection slot, and while the buffers of all clients take more than a
     /// quarter of their memory budget.
@@ -486,7 +487,7 @@ pub enum ConfigError {
         other: &'static str,
         /// The value of the other limit.
         of: u64,
-        /// The minimum for `name` with that value.
+        /// The minimum for `name`, given the other limit.
         least: u64,
     },
     /// An interval or timeout is below its minimum or above one hour. Values are in microseconds.

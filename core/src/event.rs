@@ -67,8 +67,8 @@ pub enum NodeEvent<E> {
         count: u64,
         /// Whether the session resumes an earlier one, with neither server having restarted.
         resumed: bool,
-        /// How many of those broadcasts this server has lost: the link broke, and the peer no
-        /// longer retained them.
+        /// How many of those `count` broadcasts this server has lost: the link broke, and the peer
+        /// no longer retained them.
         lost: u64,
     },
     /// Servers joined the grid or were removed from it.
@@ -192,10 +192,9 @@ pub enum CloseReason {
     OwnId,
     /// A line carried an id other than that of the link's peer.
     OtherId,
-    /// A server with a lower id dialled this one, but only servers with higher ids may.
+    /// A server with a lower id dialled this one, but links are always dialled from the higher id.
     ShouldNotDial,
-    /// The other side sent a line that does not identify its sender before it had identified
-    /// itself.
+    /// An unidentified link carried a line that does not name its sender.
     NoIdentity,
     /// The peer is already up on another link, which has recently received data.
     Contested,

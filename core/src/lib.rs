@@ -13,7 +13,7 @@
 //! A *volume* is a log or snapshot on disk, to which a protocol writes numbered records. A *frame*
 //! is a message that is prefixed with its length instead of ending in a newline. A client needs one
 //! of a limited number of *connection slots* to be served. In public names, *master* means client
-//! and *text* means message.
+//! and *text* means message. The *labs* are the course assignments from which Chatroom grew.
 //!
 //! This example implements a counter. A client's `add` increments it on every server that is up,
 //! and `get` returns the total.
@@ -91,8 +91,8 @@
 //! driver chooses. The driver first delivers all available input, reading its clock after each
 //! input, and only then calls [`handle_timeout`](chatroom_machine::Machine::handle_timeout). This
 //! order ensures that no peer is suspected while its bytes are waiting in a socket.
-//! [`Timeout::suspects_at`](chatroom_machine::Timeout::suspects_at) is the moment from which that
-//! order matters.
+//! [`Timeout::suspects_at`](chatroom_machine::Timeout::suspects_at) is the earliest time at which a
+//! timeout can cause such a suspicion.
 //!
 //! # Bytes
 //! The server keeps the bytes queued for each connection. The driver writes chunks of
@@ -112,7 +112,7 @@
 //! reply. Any other fault on the remote side closes the connection, with a [`CloseReason`] that is
 //! reported as a [`NodeEvent`]. An invalid call by the driver returns an
 //! [`ApiMisuse`](chatroom_machine::ApiMisuse) and changes nothing. A bug in the server causes a
-//! panic. No input should be able to cause one: if it does, that is a bug in the server.
+//! panic. No input should be able to cause a panic.
 //!
 //! # Names, times, limits
 //! [`Config`] documents every setting, and what happens when a limit is reached. [`Node::counters`]

@@ -204,7 +204,7 @@ impl<P: Protocol> Node<P> {
         self
     }
 
-    /// Frames every reply, for a protocol that has no option for it and asks
+    /// Sends every reply as a frame, for a protocol that has no framing option and checks
     /// [`Context::frames_replies`](crate::Context::frames_replies) instead.
     #[doc(hidden)]
     #[must_use]
@@ -255,7 +255,7 @@ impl<P: Protocol> Node<P> {
         self
     }
 
-    /// Lets a simulation break the protocol, to test that its checkers notice. Must be called
+    /// Injects a bug into the protocol, to test that a simulation's checkers notice. Must be called
     /// before any other method.
     #[doc(hidden)]
     #[must_use]

@@ -63,8 +63,9 @@ use core::hash::Hash;
 /// needs in `peer_up` or from a timer.
 ///
 /// # Optional features
-/// These methods have no effect unless their constant is set. [`Node::advice`](crate::Node::advice)
-/// detects that mistake for the methods that take a [`Context`].
+/// The methods below have no effect unless their constant is set.
+/// [`Node::advice`](crate::Node::advice) detects an unset constant for the methods that take a
+/// [`Context`].
 ///
 /// | Constant | Enables | Purpose |
 /// | --- | --- | --- |
@@ -86,8 +87,8 @@ pub trait Protocol: Sized {
     const WORD: &'static str;
 
     /// The version of the protocol's messages, which the server announces in its `hello`. Increase
-    /// it when a server running the previous version could not handle the new messages. The default
-    /// is 0, which is also assumed for peers that announce no version.
+    /// the version when a server running the previous version could not handle the new messages.
+    /// The default is 0, which is also assumed for peers that announce no version.
     ///
     /// Peers may run older or newer versions. The protocol must send each peer only messages that
     /// the peer's version understands: see [`peer_version`](Self::peer_version).
@@ -96,7 +97,7 @@ pub trait Protocol: Sized {
     /// Whether a session resumes after its link breaks, provided that neither server has restarted.
     /// Every [broadcast](Context::broadcast) then arrives exactly once, as long as the sender
     /// retains it ([`Limits::lag`]); otherwise [`lost`](Self::lost) reports how many are missing.
-    /// Such a protocol must not use [`Context::send`], and needs [`Config::incarnation`].
+    /// A protocol that sets this must not use [`Context::send`], and needs [`Config::incarnation`].
     const RESUMES: bool = false;
 
     /// Whether the node turns stalls into failures. If the process or its disk stalls for the
@@ -412,8 +413,7 @@ pub trait Protocol: Sized {
 
     /// Reports that a client has closed its sending side while the protocol [owes](Self::owes) it a
     /// reply. The client's process has usually exited, so a request that may wait for a long time
-    /// should be answered now. Returns whether the protocol needs a [`flush`](Self::flush) for
-    /// that.
+    /// should be answered now. Return true to request a [`flush`](Self::flush) in which to answer.
     fn client_finished(&mut self, client: Conn) -> bool {
         let _ = client;
         false
@@ -437,7 +437,8 @@ pub trait Protocol: Sized {
 
     /// Handles a request that the node rejected as invalid, too long or forbidden. The default
     /// replies `error REASON` immediately. A protocol that delays replies can override this to keep
-    /// them in order, and must then save the [error code](Context::error_code) with the reason.
+    /// errors and replies in order, and must then save the [error code](Context::error_code) with
+    /// the reason.
     fn refused(&mut self, cx: &mut Context<'_, Self::Event>, client: Conn, reason: &str) {
         cx.refuse(client, reason);
     }
@@ -489,8 +490,8 @@ pub trait Protocol: Sized {
     fn check_invariants(&self) {}
 
     /// Called after the protocol has handled all events of one driver call, if there were any. Use
-    /// it to batch work across many commands or messages. If a flush causes further events, it is
-    /// called again. Requires [`FLUSHES`](Self::FLUSHES).
+    /// it to batch work across many commands or messages. If a flush causes further events, another
+    /// flush follows. Requires [`FLUSHES`](Self::FLUSHES).
     fn flush(&mut self, cx: &mut Context<'_, Self::Event>) {
         cx.out.ran_default_method = true;
     }
@@ -498,9 +499,9 @@ pub trait Protocol: Sized {
     /// Returns whether the protocol's queue is full. If a client sends something while the queue is
     /// full, the node stops reading from that client until there is room again.
     ///
-    /// The node normally handles all input from one read before it checks this. However, once the
-    /// input handled that way adds up to an eighth of the client memory budget, input above 4 KiB
-    /// has to wait.
+    /// The node normally handles all input from one read before it checks the queue. However, once
+    /// the input handled despite backpressure adds up to an eighth of the client memory budget,
+    /// input above 4 KiB has to wait.
     fn is_full(&self) -> bool {
         false
     }
@@ -610,7 +611,7 @@ pub enum ClientCall<'a> {
     Shutdown,
 }
 
-/// Returns the reason for [`Protocol::unready`] if at most half of the servers are up.
+/// Returns a reason that [`Protocol::unready`] can report, if at most half of the servers are up.
 #[must_use]
 pub fn lacks_majority(up: u32, servers: u32) -> Option<String> {
     (up <= servers / 2).then(|| format!("{up} of {servers} servers are up"))
@@ -708,8 +709,8 @@ impl<E> Context<'_, E> {
     }
 
     /// Returns whether this server has lost its disk: it started empty, but a peer remembers an
-    /// earlier state. It may then have forgotten promises. The value changes only during a
-    /// handshake, just before [`Protocol::peer_version`] is called.
+    /// earlier state. The server may then have forgotten promises to its peers. The value changes
+    /// only during a handshake, just before [`Protocol::peer_version`] is called.
     #[must_use]
     pub fn has_lost_files(&self) -> bool {
         let rollback = self.mesh.rollback.as_ref();
@@ -753,8 +754,8 @@ impl<E> Context<'_, E> {
     /// resumes sessions, a peer whose link broke receives the message on reconnecting, provided
     /// that this server still retains it.
     ///
-    /// A peer that then lags more than [`Limits::lag`] bytes is disconnected. While peers lag too
-    /// far, the node stops reading from clients that broadcast.
+    /// A peer that this message leaves lagging by more than [`Limits::lag`] bytes is disconnected.
+    /// While peers lag too far, the node stops reading from clients that broadcast.
     ///
     /// # Panics
     /// If `body` is empty, longer than [`Limits::message`], or contains a newline, which would
@@ -797,7 +798,7 @@ impl<E> Context<'_, E> {
     /// the order of the calls, after [`Protocol::stored`] and before [`Protocol::flush`]. If no
     /// record or earlier output is waiting, the message is sent immediately. [`send`](Self::send)
     /// and [`broadcast`](Self::broadcast) overtake held messages. A graceful shutdown waits for
-    /// them.
+    /// held messages.
     ///
     /// As with `send`, the message belongs to the current session: it is dropped if the peer is
     /// down, or goes down while the message is held. Held output counts towards
@@ -805,15 +806,15 @@ impl<E> Context<'_, E> {
     /// held for the peer, its link is closed.
     ///
     /// # Messages to this server
-    /// `peer` may be this server's own id, which is how a leader counts its own vote or copy only
-    /// once it is durable. [`Protocol::message`] receives the message after the current method has
-    /// returned, with a `conn` that belongs to no connection and must not be used as an index. If
-    /// that handler returns an error, the node panics.
+    /// `peer` may be this server's own id, which is how a leader counts its own vote or log entry
+    /// only once it is durable. [`Protocol::message`] receives the message after the current method
+    /// has returned, with a `conn` that belongs to no connection and must not be used as an index.
+    /// If that handler returns an error, the node panics.
     ///
     /// A flush follows the delivery, so `flush` must not send a message to this server
     /// unconditionally. The message is dropped if the server [fails](Protocol::failed) first. It is
-    /// dropped and counted as missed if more than [`Limits::lag`] bytes of such messages are
-    /// already held.
+    /// dropped and counted as missed if more than [`Limits::lag`] bytes are already held for this
+    /// server.
     ///
     /// # Panics
     /// In the same cases as [`send`](Self::send), and immediately, even if the message is held. A
@@ -867,9 +868,9 @@ impl<E> Context<'_, E> {
     /// the client is gone by then.
     ///
     /// [`reply`](Self::reply) overtakes held replies, so use this method for all replies to clients
-    /// that pipeline their requests. That also keeps a read from revealing a write that a crash
-    /// could still undo. [Errors](Self::refuse) and the default [`Protocol::status`] wait for the
-    /// client's held replies.
+    /// that pipeline their requests. Holding all replies also keeps a read from revealing a write
+    /// that a crash could still undo. [Errors](Self::refuse) and the default [`Protocol::status`]
+    /// wait for the client's held replies.
     ///
     /// Held replies count towards [`Limits::replies`] and the [memory
     /// budget](crate::Node::with_client_memory) like queued ones. The node keeps the connection
@@ -911,8 +912,8 @@ impl<E> Context<'_, E> {
     ///
     /// The limit drops to 4 KiB while clients use more than a quarter of their [memory
     /// budget](crate::Node::with_client_memory). Once unsent replies take half of the budget, this
-    /// returns true for every client, for at most a second at a time. The protocol is also flushed
-    /// when that condition ends.
+    /// returns true for every client, for at most a second at a time. `flush` is also called when
+    /// such a period ends.
     #[must_use]
     pub fn is_backpressured(&self, client: Conn) -> bool {
         self.clients.backpressured(client) || self.clients.budget.holds_replies()
@@ -926,8 +927,8 @@ impl<E> Context<'_, E> {
     }
 
     /// Returns why a client may not send `command`, which needs the role `needed`, or `None` if it
-    /// may. Use it if the role depends on the protocol's state, which [`Protocol::needed_role`]
-    /// can't see.
+    /// may. Use this if the required role depends on the protocol's state, which
+    /// [`Protocol::needed_role`] can't see.
     #[must_use]
     pub fn refusal(&self, client: Conn, needed: Role, command: &[u8]) -> Option<String> {
         let known = self
@@ -996,7 +997,7 @@ impl<E> Context<'_, E> {
     }
 
     /// Stores a record and returns its number. [`Protocol::stored`] reports when it is durable.
-    /// **Send nothing that depends on the record before that**: use
+    /// **Send nothing that depends on the record until it is durable**: use
     /// [`send_when_durable`](Self::send_when_durable) and
     /// [`reply_when_durable`](Self::reply_when_durable).
     ///

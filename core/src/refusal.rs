@@ -30,7 +30,8 @@ impl Refusal {
     }
 
     /// Refuses to start because a record can't be read in a grid of `servers` servers. `reads`
-    /// returns whether the record can be read in a grid of a given size.
+    /// returns whether a grid of a given size could read the record, so that the reason can name
+    /// the size required.
     pub fn refuse_record(&mut self, record: &[u8], servers: u32, reads: impl Fn(u32) -> bool) {
         if let Some(release) = release_of(record) {
             let own = env!("CARGO_PKG_VERSION");

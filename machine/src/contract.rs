@@ -58,15 +58,15 @@ use core::fmt;
 ///
 /// **Time.** Timestamps never decrease (`time-went-back`). `poll_timeout` returns when to call
 /// `handle_timeout`; `None` means that no timeout is pending, and the driver waits for its sockets
-/// without a timer. Calling it early does nothing. While output is waiting to be polled, a timeout
-/// is due (`undrained-not-due`). After `handle_timeout` and a drain, the next timeout is strictly
-/// in the future (`timeout-not-ahead`). A drain must terminate: a machine may emit at most four
-/// million actions without time advancing (`livelock`).
+/// without a timer. Calling `handle_timeout` early does nothing. While output is waiting to be
+/// polled, a timeout is due (`undrained-not-due`). After `handle_timeout` and a drain, the next
+/// timeout is strictly in the future (`timeout-not-ahead`). A drain must terminate: a machine may
+/// emit at most four million actions without time advancing (`livelock`).
 ///
 /// **Handles.** A machine allocates a handle with [`Action::Dial`] or in `handle_accepted`. The
 /// handle is dead once its [`Action::Close`] has been polled, once the driver has reported
 /// [`Dialled::Failed`] or [`Disconnect::Broken`], or after the halt. Only then may its slot be
-/// reused (`slot-in-use`), with a higher generation than any earlier user of the slot had
+/// reused (`slot-in-use`), with a higher generation than any earlier connection in the slot
 /// (`generation-reused`). Slots are dense: a slot is used for the first time only if all lower
 /// slots have been used (`slots-not-dense`). Actions must refer to live handles (`dead-handle`).
 /// However, an action that was queued before the driver reported the end of its connection may
@@ -96,11 +96,11 @@ use core::fmt;
 /// not paused, and resumes only those that are (`repeated-action`).
 ///
 /// **Writing.** When bytes become pending on a connection that had none, the machine emits an
-/// [`Action::Send`] (`bytes-without-send`), and only then (`send-without-bytes`). It may do so
-/// while the connection is still being dialled: the driver writes once it is established. Pending
-/// bytes do not change until they are sent; more may be appended (`pending-changed`). The bytes at
-/// an offset are the same however the driver skips to it (`pieces-disagree`). A dead handle has no
-/// pending bytes (`pending-on-dead`).
+/// [`Action::Send`] (`bytes-without-send`), and only then (`send-without-bytes`). If the connection
+/// is still being dialled, the driver writes once the dial succeeds. Pending bytes do not change
+/// until they are sent; more may be appended (`pending-changed`). The bytes at an offset are the
+/// same, whichever chunk they are read from (`pieces-disagree`). A dead handle has no pending bytes
+/// (`pending-on-dead`).
 ///
 /// **Remotes.** The number of addresses to dial may change while the machine runs: the driver
 /// reports it with [`handle_remotes`](Machine::handle_remotes). A machine that refuses the change
@@ -134,7 +134,7 @@ pub trait Machine {
     /// Handles a record recovered from `volume`. For a log, the driver passes every record that was
     /// not discarded, in order. For a snapshot, it passes only the newest record. Volumes are
     /// recovered one after the other, in the order of their ids. Called before
-    /// [`handle_start`](Machine::handle_start); the resulting output is polled after that.
+    /// [`handle_start`](Machine::handle_start); any output is polled after the start.
     ///
     /// `number` counts the records of the volume from 0, across restarts. Discarded records may be
     /// recovered too, and so may records that were never reported as stored, if the previous
@@ -214,8 +214,8 @@ pub trait Machine {
     /// Handles bytes received on `conn`, in order. `bytes` may be any chunk of the stream.
     ///
     /// # Errors
-    /// [`ApiMisuse`] if `conn` is not open. A peer's fault is never an error here: it closes the
-    /// connection.
+    /// [`ApiMisuse`] if `conn` is not open. Bad input from a peer is never an error here: the
+    /// machine closes the connection.
     fn handle_bytes(&mut self, now: Instant, conn: Conn, bytes: &[u8]) -> Result<(), ApiMisuse>;
 
     /// Notifies the machine that the transport accepted the first `count`
@@ -284,7 +284,7 @@ pub trait Machine {
     ///
     /// # Errors
     /// [`Refused`] if the machine can't change its remotes while it runs, which is the default, or
-    /// does not support this number. Nothing has changed then.
+    /// does not support this number. A refusal changes nothing.
     fn handle_remotes(&mut self, now: Instant, count: u32) -> Result<(), Refused> {
         let _ = (now, count);
         Err(Refused)
@@ -317,15 +317,16 @@ pub trait Machine {
     }
 
     /// Returns when to call [`handle_timeout`](Machine::handle_timeout) next, and why; `None` if no
-    /// timeout is pending, as after [`Action::Halt`]. A driver then waits only for socket I/O.
+    /// timeout is pending, as after [`Action::Halt`]. Without a timeout, a driver waits only for
+    /// socket I/O.
     #[must_use]
     fn poll_timeout(&self) -> Option<Timeout>;
 
-    /// Reports each connection that a timeout may now close for being silent or stalled, exactly
-    /// once, and returns true. Before a timeout at or after [`Timeout::suspects_at`], a driver then
-    /// has to read from and write to only these connections, instead of thousands of idle clients.
-    /// The default implementation reports nothing and returns false, which means that any
-    /// connection may be closed.
+    /// Calls `report` once for each connection that a timeout may now close as silent or stalled,
+    /// and returns true. Before a timeout at or after [`Timeout::suspects_at`], a driver then has
+    /// to read from and write to only these connections, instead of thousands of idle clients. The
+    /// default implementation reports nothing and returns false, which means that any connection
+    /// may be closed.
     #[must_use]
     fn suspects(&self, report: &mut dyn FnMut(Conn)) -> bool {
         let _ = report;
@@ -415,8 +416,8 @@ pub struct Incoming {
     /// An opaque identifier of the source (for TCP, of the IP address without the port). 0 if the
     /// driver cannot tell.
     pub source: u128,
-    /// Whether the peer had already finished or reset the connection when it was accepted. What it
-    /// sent before can still be read.
+    /// Whether the peer had already finished or reset the connection when it was accepted. What the
+    /// peer sent can still be read.
     pub gone: bool,
 }
 
@@ -427,9 +428,9 @@ pub struct RemoteId(pub u32);
 /// The handle of one connection of one machine, valid while the connection is open.
 ///
 /// A handle consists of a slot and a generation. Slots are reused, but each use has a new
-/// generation, so a report about a dead connection can't affect the next user of its slot. Slots
-/// are small and dense, so that a driver can index a table with them. [`Machine`] specifies when a
-/// slot may be reused.
+/// generation, so a report about a dead connection can't affect the next connection in its slot.
+/// Slots are small and dense, so that a driver can index a table with them. [`Machine`] specifies
+/// when a slot may be reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Conn {
     slot: u32,
@@ -437,7 +438,7 @@ pub struct Conn {
 }
 
 impl Conn {
-    /// Returns the handle of the `generation`-th user of `slot`, counted from 0.
+    /// Returns the handle of the `generation`-th connection in `slot`, counted from 0.
     #[must_use]
     pub const fn new(slot: u32, generation: u32) -> Self {
         Self { slot, generation }

@@ -7,10 +7,10 @@
 //!
 //! To *drain* a machine is to poll it until it has no more actions. *Pending* bytes are output that
 //! is queued for a connection but has not been sent yet. A connection's *slot* is its index in the
-//! machine's connection table, and is reused after the connection has ended.
+//! machine's connection table, and is reused after the connection has ended. A *volume* is a log or
+//! snapshot on disk, and a record is *unsaved* until the driver reports it as durable.
 //!
-//! A driver calls the machine, then performs its actions. In this example, the transport accepts
-//! all bytes immediately:
+//! In this example, a driver runs a machine over a transport that accepts all bytes immediately:
 //!
 //! ```
 //! use chatroom_machine::{Action, ApiMisuse, Conn, Instant, Machine, gather};

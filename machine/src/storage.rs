@@ -54,6 +54,6 @@ pub const RECORD_MAX: usize = 256 << 20;
 /// A special log record that forces discarded records to be removed from the disk, where they could
 /// otherwise remain indefinitely. It is stored and recovered like any other record.
 ///
-/// The machine stores one barrier, discards all records before it, and stores a second one. Once
-/// the second barrier is reported as stored, no file holds the discarded records.
+/// The machine stores one barrier, discards all records before it, and stores a second barrier.
+/// Once the second barrier is reported as stored, no file holds the discarded records.
 pub const LOG_BARRIER: &[u8] = b"\xffchatroom log barrier";

@@ -37,8 +37,8 @@ const FAULTS: [&str; 26] = [
 /// The faults and requests of one or more runs.
 ///
 /// A request is a line or frame from a client. Each line or frame from the server answers one
-/// outstanding request of that connection, if there is any. The simulator does not interpret
-/// either, so an error or a notification counts as an answer.
+/// outstanding request of that connection, if there is any. The simulator does not interpret their
+/// contents, so an error or a notification counts as an answer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Activity {

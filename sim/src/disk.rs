@@ -22,8 +22,8 @@ const COMMIT_CALLS: u64 = 13;
 /// It simulates the failures that POSIX allows:
 ///
 /// - After a power cut, any subset of the unsynced blocks survives. If unsynced writes extended a
-///   file, it may have any length between the old and the new one, with zeros in place of lost
-///   blocks.
+///   file, the file may have any length between the old and the new one, with zeros in place of
+///   lost blocks.
 /// - A prefix of the unsynced creations, renames and removals survives, independently of the files'
 ///   contents. Removals within that prefix may be lost too.
 /// - When a process dies, everything that it wrote remains, but it may die in the middle of a
@@ -285,7 +285,7 @@ impl SimDisk {
         !self.0.borrow().names.is_empty()
     }
 
-    /// Deletes all files. An earlier copy of the disk is kept.
+    /// Deletes all files. Any [copy](Self::copy) of the disk is kept.
     pub fn clear(&self) {
         let image = &mut *self.0.borrow_mut();
         image.files.clear();

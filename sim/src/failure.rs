@@ -27,7 +27,7 @@ const REASON_TAIL: usize = 300;
 pub struct Failure {
     /// The seed of the plan.
     pub seed: u64,
-    /// The smallest plan found that violates the same property.
+    /// The smallest plan found that violates the same property as the original plan.
     pub plan: Plan,
     /// The violation.
     pub violation: Violation,

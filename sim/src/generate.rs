@@ -1,15 +1,16 @@
 //! Generates plans from a seed and a profile. A plan has a warm-up, a period of faults, the heal,
 //! and a quiet period in which the servers must recover.
 //!
-//! Every protocol gets its faults from this generator. Its [`Commands`] supply the workload, and say
-//! which disk failures it claims to tolerate. The seed chooses one of four schedules:
+//! Every protocol gets its faults from this generator. The protocol's [`Commands`] supply the
+//! workload, and say which disk failures it claims to tolerate. The seed chooses one of four
+//! schedules:
 //!
 //! - *Scattered*: independent faults of all kinds overlap for a few seconds.
 //! - *Storm*: crashes, pauses and partitions come in rounds, with time for progress between them.
 //! - *Absences*: long pauses and partitions come in rounds.
 //! - *Rollback*: one disk is restored from an old image, if [`Commands::notices_old_disks`].
 //!
-//! Before a [subject](crate::subject) checks a plan with one of the last three schedules, it makes
+//! Before a [subject](crate::subject) checks a storm, absences or rollback plan, it makes
 //! a *trial run*, in which clients send a steady stream of requests. In a storm, the trial run also
 //! injects extra faults that coincide with state changes such as elections. These requests and
 //! faults are then added to the plan as ordinary changes.
@@ -54,8 +55,8 @@ pub const END: u64 = 4_500 * MS;
 /// A protocol's workload, and the failures that it claims to tolerate.
 ///
 /// Client 0 of a host connects whenever the host starts before the heal. From the heal onwards, the
-/// client connects only after restarts in the `crash` and `stop` families, and not when the heal
-/// revives the host.
+/// client connects only after restarts in the `crash` and `stop` fault [`Families`], and not when
+/// the heal revives the host.
 pub trait Commands {
     /// A label mixed into the seed, so that each workload gets different plans for the same seed.
     const NAME: &'static str;
@@ -78,7 +79,7 @@ pub trait Commands {
     }
 
     /// Returns whether disks should also fill up, fail to sync, and hang while their server keeps
-    /// running. Without this, a protocol still gets power cuts, slow disks, and hangs of up to 300
+    /// running. If false, a protocol still gets power cuts, slow disks, and hangs of up to 300
     /// ms that end in a crash.
     fn has_volumes(&self) -> bool {
         false
@@ -134,8 +135,8 @@ pub trait Commands {
     where
         Self: Sized;
 
-    /// Adds many clients that connect at almost the same time. This family of faults depends on
-    /// what the protocol's clients send.
+    /// Adds many clients that connect at almost the same time. The workload implements this fault,
+    /// `crowd`, because the requests are protocol-specific.
     fn add_crowd(&self, builder: &mut PlanBuilder<'_, Self>, host: Host, at: u64, choice: Choice)
     where
         Self: Sized,

@@ -1,9 +1,10 @@
 //! A deterministic simulator of networks, hosts and disks for sans-IO protocols.
 //!
-//! A [`Plan`](plan::Plan) lists what happens to a grid of hosts (starts, crashes, pauses, clock
-//! errors, partitions, delays, resets, slow readers) and what external clients send. The
-//! [`Engine`](engine::Engine) executes the plan with the machines of a [`World`](engine::World),
-//! and an [`Observer`](observer::Observer) checks every [`Event`](observer::Event).
+//! A [`Plan`](plan::Plan) lists what happens to a *grid*, or cluster, of hosts (starts, crashes,
+//! pauses, clock errors, partitions, delays, resets, slow readers) and what external clients send.
+//! The [`Engine`](engine::Engine) executes the plan with the machines of a
+//! [`World`](engine::World), and an [`Observer`](observer::Observer) checks every
+//! [`Event`](observer::Event).
 //!
 //! A run depends only on its plan. It uses integer arithmetic, and no real clock, threads or
 //! entropy. Every random choice that the plan leaves open is a hash of the seed and the purpose of
@@ -14,9 +15,10 @@
 //!
 //! - A *host* is a simulated computer, and a *link* is a simulated TCP connection.
 //! - An *incarnation* is one server process on a host, from its start to its exit.
-//! - A *machine* is a server's sans-IO state machine. The *world* creates a new one for each
+//! - A *machine* is a server's sans-IO state machine. The *world* creates a machine for each
 //!   incarnation, and the simulator acts as its *driver*, performing all of its I/O.
-//! - A *volume* is one of a machine's logs or snapshots on disk.
+//! - A *volume* is one of a machine's logs or snapshots on disk. A *commit* writes and syncs a
+//!   batch of records.
 //! - A *change* is one scheduled fault, repair or client action in a plan. A *note* is a key-value
 //!   setting in a plan. The *heal* is the time at which all faults end.
 //! - A *subject* is the system under test: a world, a plan generator and a checker. Items named
@@ -29,8 +31,8 @@
 //! 1. Implement [`Machine`](chatroom_machine::Machine) for the protocol's state machine. The
 //!    runtimes use the same trait.
 //! 2. Implement [`World`](engine::World): it creates the machine of each incarnation of a host, and
-//!    resolves remotes to hosts. Listeners are defined by the machine; clients name the one they
-//!    connect to.
+//!    maps dialled addresses to hosts. Listeners are defined by the machine; clients name the one
+//!    they connect to.
 //! 3. Write an [`Observer`](observer::Observer) for each property. It sees all connections, the
 //!    events of every machine, every byte, and why each connection ended. It can inspect the
 //!    machines, and ends the run with a [`Violation`](observer::Violation). A pair of observers is

@@ -47,9 +47,9 @@
 //!
 //! # Undecided histories
 //!
-//! The problem is NP-complete, so the search has a budget. The budget counts steps instead of time,
-//! which makes the verdict the same on every computer. A history that exceeds the budget is
-//! *undecided*: it neither passes nor fails, and is counted as [`UNDECIDED`].
+//! Checking linearizability is NP-complete, so the search has a budget. The budget counts steps
+//! instead of time, which makes the verdict the same on every computer. A history that exceeds the
+//! budget is *undecided*: it neither passes nor fails, and is counted as [`UNDECIDED`].
 //!
 //! Registers are fast to check, especially if every write has a unique value. The checker runs the
 //! model to find out which operations are reads and which overwrite the state. For models such as
@@ -68,7 +68,7 @@ pub use observer::{Linearizability, Reply, Request};
 use std::hash::Hash;
 
 /// The name of the [counter](crate::sometimes::Sometimes) of undecided histories. The `sim`
-/// commands warn if it is not zero.
+/// commands warn if the count is not zero.
 pub const UNDECIDED: &str = "undecided: the search for a linearization exceeded its budget";
 
 /// A sequential specification: the state of one object, and what each operation does to it.

@@ -224,7 +224,7 @@ pub enum Event<'a, N> {
         /// The other side. The dialled host may start a new incarnation before it accepts, but then
         /// the connection breaks.
         peer: Peer,
-        /// The listener that accepted it; `None` on the dialler's side.
+        /// The listener that accepted the connection; `None` on the dialler's side.
         listener: Option<ListenerId>,
     },
     /// A machine refuses an incoming connection.
@@ -470,7 +470,7 @@ impl fmt::Display for DiskEvent<'_> {
 /// How an incarnation ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ending {
-    /// The plan killed it.
+    /// The plan killed the process.
     Killed(CrashMode),
     /// The machine halted with a crash.
     Crashed,

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Sometimes {
     cases: BTreeMap<&'static str, u64>,
-    /// The engine's counts of faults and requests. These are not cases, so they are never reported
-    /// as missing.
+    /// The engine's counts of faults and requests. These are not cases, so
+    /// [`missing`](Self::missing) never lists them.
     pub activity: Activity,
 }
 

@@ -22,7 +22,7 @@
 //! # }
 //! ```
 //!
-//! To assert something about individual events, get them from [`record`](crate::subject::record).
+//! To make assertions about a run's events, get them from [`record`](crate::subject::record).
 //!
 //! # Failures
 //!
@@ -32,7 +32,7 @@
 //! A plan that violates a property of the checker shrinks as in a sweep, and needs only one of
 //! proptest's shrink iterations. If the test's own assertion fails, each smaller plan takes one
 //! iteration. Proptest allows four iterations per case, so set `max_shrink_iters` to about 1,000 if
-//! you reduce `cases`. With a limit of 0, nothing is shrunk or saved.
+//! you reduce `cases`. If `max_shrink_iters` is 0, nothing is shrunk or saved.
 //!
 //! When the test's own assertion fails, shrinking removes requests, faults and servers, but keeps
 //! the time that the run has for recovery. With [`orders`], all remaining servers still start, and
@@ -70,8 +70,8 @@ pub fn plans<S: Subject>(subject: S, profile: Profile) -> Plans<S> {
 /// latency. As with TCP, data stays in order on each link and for each client. No message is
 /// delayed by more than 400 ms, so a server with the default timeouts never suspects a peer.
 ///
-/// The reordering happens between the calm plan's `warm_up` and `trouble`. The test is aborted if
-/// there is no time between them.
+/// The reordering happens between the calm plan's `phases.warm_up` and `phases.trouble`. The test
+/// is aborted if that period is empty.
 pub fn orders<S: Subject>(subject: S) -> Plans<S> {
     Plans::new(subject, Kind::Orders)
 }

@@ -51,7 +51,8 @@ pub trait Subject {
         Sometimes::new()
     }
 
-    /// Returns the entry that a record adds to its server's log, which is shown beside a diagram.
+    /// Returns the entry that a trace record adds to its server's log, which is shown beside a
+    /// diagram.
     #[must_use]
     fn log(record: &Record) -> Option<String> {
         let _ = record;

@@ -81,9 +81,9 @@ pub struct Record {
     /// Recordings of real servers also have `timeout`, `shutdown`, `misuse`, `accept-failed`,
     /// `remotes` (the number of remotes to dial), `discard`, `reading`, `accepting`, `record-end`.
     pub kind: &'static str,
-    /// The link that it concerns.
+    /// The link that the event concerns.
     pub link: Option<u64>,
-    /// The other side of that link, if known.
+    /// The other side of `link`, if known.
     pub peer: Option<Lane>,
     /// The range of bytes in this direction of the link (`sent`, `received`).
     pub range: Option<(u64, u64)>,

@@ -21,8 +21,8 @@ impl<P: Protocol> Node<P> {
     /// `config` is invalid.
     ///
     /// The check calls methods with made-up arguments on a throwaway instance, to see whether they
-    /// are overridden. An override may well panic then, so `catch` must call its argument and
-    /// discard any panic:
+    /// are overridden. Such arguments may make an override panic, so `catch` must call its argument
+    /// and discard any panic:
     ///
     /// ```
     /// # use chatroom_core::{Config, Node, Protocol};

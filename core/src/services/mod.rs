@@ -82,8 +82,8 @@ type Cx<'a> = Context<'a, ServiceEvent>;
 /// peer sends an invalid message to a service, only that service is disconnected from the peer. A
 /// service whose queue is full stops reading from its own clients. A service that crashes restarts
 /// from its stored state after half a second, and a service that refuses its stored state stays
-/// down. In the last two cases, an [essential](ServiceList::essential) service halts the whole node
-/// instead.
+/// down. If the service is [essential](ServiceList::essential), a crash or refusal halts the whole
+/// node instead.
 pub struct Services {
     config: Config<ServiceList>,
     services: Vec<Service>,

@@ -121,7 +121,7 @@ impl ServiceList {
     }
 
     /// Marks the most recently added service as essential. If it crashes, or refuses its stored
-    /// state, the whole node halts. Other services are restarted after a crash.
+    /// state, the whole node halts. Non-essential services are restarted after a crash.
     #[must_use]
     pub fn essential(mut self) -> Self {
         if let Some(last) = self.0.last_mut() {

@@ -40,8 +40,8 @@ impl Checks {
         }
     }
 
-    /// Checks only the cheap rules. It skips pending bytes, repeated actions, the text of events
-    /// and the timeout after each call. Violations are collected.
+    /// Checks only the cheap rules. Pending bytes, repeated actions, the text of events and the
+    /// timeout after each call go unchecked. Violations are collected.
     #[must_use]
     pub const fn quick() -> Self {
         Self {
@@ -59,8 +59,8 @@ impl Checks {
         }
     }
 
-    /// Restricts the checks to the rules of one side. Use this in a test that acts as the other
-    /// side and breaks rules on purpose.
+    /// Restricts the checks to the rules of one side, machine or driver. Use this in a test that
+    /// acts as the other side and breaks rules on purpose.
     #[must_use]
     pub const fn only(self, side: Side) -> Self {
         Self {

@@ -57,13 +57,13 @@ macro_rules! rules {
 
 rules! {
     Machine {
-        /// An action names a connection that is open, or one whose end the driver reported before
-        /// it polled the action. A volume that an action names exists.
+        /// An action names only an existing volume, an open connection, or a connection whose end
+        /// the driver reported before polling the action.
         DeadHandle = "dead-handle",
-        /// A slot is reused only after the [`Close`](crate::Action::Close) of its last user was
-        /// polled or the driver reported that user's end.
+        /// A slot is reused only after the [`Close`](crate::Action::Close) of its last connection
+        /// was polled or the driver reported that connection's end.
         SlotInUse = "slot-in-use",
-        /// Each new user of a slot has a higher generation than all earlier ones.
+        /// Each new connection in a slot has a higher generation than all earlier ones.
         GenerationReused = "generation-reused",
         /// A slot is used for the first time only if all lower slots have been used.
         SlotsNotDense = "slots-not-dense",
@@ -98,7 +98,7 @@ rules! {
         SendWithoutBytes = "send-without-bytes",
         /// Pending bytes do not change until they are sent.
         PendingChanged = "pending-changed",
-        /// The pending bytes at an offset are the same however the driver skips to it.
+        /// The pending bytes at an offset are the same, whichever chunk they are read from.
         PiecesDisagree = "pieces-disagree",
         /// A dead handle has no pending bytes.
         PendingOnDead = "pending-on-dead",

@@ -122,7 +122,7 @@ pub struct Spawn {
 #[must_use]
 #[non_exhaustive]
 pub struct Outcome<O> {
-    /// The violation, if there is one.
+    /// The violation that ended the run, if any.
     pub violation: Option<Violation>,
     /// A hash of everything that happened. It is the same for every run of a plan, on any computer.
     pub hash: u64,
@@ -156,8 +156,8 @@ pub struct Outcome<O> {
 ///
 /// A panic in [`Machine::check_invariants`] violates `invariant`. The engine calls that method
 /// after a host starts, after every few inputs, and at the end of the plan. The note
-/// `invariant-interval` sets the number of inputs. A host is exempt once corrupted bytes or
-/// tampered files may have affected it.
+/// `invariant-interval` sets the number of inputs between calls. A host's invariants are no longer
+/// checked once corrupted bytes or tampered files may have affected it.
 ///
 /// A panic during a run is not printed. Instead, the violation contains the panic's message and
 /// source location. To capture them, the first run installs a panic hook, which forwards any panic

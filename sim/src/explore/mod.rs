@@ -13,12 +13,13 @@
 //! - Stored records become durable one at a time, at any later step, and the server is notified of
 //!   each. Killing the server loses the records that are not yet durable, and restarting it
 //!   recovers the rest.
-//! - A link between two live servers may break, with the same effect in both directions.
+//! - A link between two live servers may break, which truncates the data in flight in both
+//!   directions.
 //! - A client sends its next line to any server that accepts commands, at any moment.
 //! - Each server has its own clock, which jumps to the next deadline before [`Model::HORIZON`];
 //!   later deadlines are never reached. The first attempt to connect to a server that is down is
-//!   refused, and further attempts get no answer until that server is up again. Otherwise the
-//!   search would not terminate.
+//!   refused, and further attempts get no answer until that server is up again. Endless retries
+//!   would keep the search from terminating.
 //!
 //! Equal states are merged by a 64-bit hash ("hash compaction": Wolper and Leroy, "Reliable hashing
 //! without collision detection", 1993). Among `n` states, the probability of a collision is about
@@ -54,10 +55,10 @@ use std::time::Duration as StdDuration;
 
 /// The maximum number of servers.
 pub const MAX_SERVERS: u8 = 8;
-/// The maximum number of messages, and also of crashes, restarts and losses.
+/// The maximum for each of `messages`, `crashes`, `restarts` and `losses` in [`Bounds`].
 pub const MAX_EVENTS: u8 = 16;
 
-/// How many events of each kind may happen.
+/// How many events of each kind may happen on one path of a search.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bounds {
     /// The number of servers: 1 to [`MAX_SERVERS`].
@@ -78,7 +79,7 @@ pub struct Bounds {
 /// The initial state of a search.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Start {
-    /// All servers are up and linked. New links are made only after crashes and losses.
+    /// All servers are up and linked. New links are made only after crashes and link failures.
     Linked,
     /// No server has been started: every order of starts and of dials is explored too.
     Down,

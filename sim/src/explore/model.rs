@@ -55,15 +55,15 @@ pub trait Model: Sized {
     /// Deadlines at or after this moment of a server's clock are never reached.
     const HORIZON: Instant;
 
-    /// Creates a server. Its heartbeats and suspicion timeouts must lie beyond the horizon, as they
-    /// recur forever.
+    /// Creates a server. Its heartbeats and suspicion timeouts must lie beyond
+    /// [`HORIZON`](Self::HORIZON), as they recur forever.
     fn spawn(&self, host: u8, incarnation: u8, servers: u8) -> Self::Server;
 
     /// Returns a line, including its newline, that a client sends to an incarnation of a server.
     /// Lines are numbered from 0.
     fn command(&self, host: u8, incarnation: u8, number: u8) -> Vec<u8>;
 
-    /// Returns whether clients send anything to a server in this state.
+    /// Returns whether `server`, in its current state, may be sent a client command.
     fn takes_command(server: &Self::Server) -> bool {
         let _ = server;
         true
@@ -87,8 +87,8 @@ pub trait Model: Sized {
     /// The violated property.
     fn check_quiescent(&self, state: &State<Self>) -> Result<(), Violation>;
 
-    /// Returns whether a record of the last step shows a violation of `property`. Such records are
-    /// marked in diagrams.
+    /// Returns whether a trace record of a path's last step shows a violation of `property`. Such
+    /// records are marked in diagrams.
     fn shows_violation(&self, property: &str, record: &Record) -> bool {
         let _ = (property, record);
         false

@@ -61,7 +61,7 @@ impl Path {
 pub struct Found {
     /// The steps from the initial state.
     pub steps: Vec<Step>,
-    /// The violation. Its list of events is empty; use [`walk`] to find them.
+    /// The violation. Its list of events is empty; use [`walk`] to find the events.
     pub violation: Violation,
 }
 

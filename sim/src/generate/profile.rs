@@ -68,7 +68,7 @@ impl FromStr for Profile {
 
 macro_rules! families {
     ($($(#[$doc:meta])* $name:ident: $calm:literal $crash:literal $members:literal $chaos:literal $bytes:literal,)*) => {
-        /// The families of faults in a plan.
+        /// The kinds (*families*) of faults that a plan may contain.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub struct Families {
             $($(#[$doc])* pub $name: bool,)*
@@ -113,11 +113,11 @@ families! {
     /// Many clients connect, send one command and leave; more connect than there are connection
     /// slots. Other clients connect to the port for servers.
     crowd: false false false true false,
-    /// Nothing gets through in one or both directions.
+    /// Hosts are partitioned, in one or both directions.
     cut: false false false true false,
     /// Sent bytes are held back.
     clog: false false false true false,
-    /// A direction has a high latency.
+    /// Latency from one host to another is high.
     lag: false false false true false,
     /// Connections are reset.
     reset: false false false true false,
@@ -135,8 +135,8 @@ families! {
     small_buffers: false false false true true,
     /// The servers' limits are small.
     small_limits: false false false true false,
-    /// The log's limit is small.
+    /// The chat log has a small size limit.
     small_log: false false false true false,
-    /// Bytes are damaged.
+    /// Bytes are corrupted on links.
     damage: false false false false true,
 }

@@ -43,9 +43,9 @@ pub enum Reply<T> {
     Unknown,
     /// The line is not a reply. It may be a notification, for example.
     Unsolicited,
-    /// The line could not be parsed. This is a violation if the line answers an operation. The
-    /// node's own lines are exceptions: `error ...` counts as `Unknown`, and `status ...` as
-    /// `Unsolicited`.
+    /// The line could not be parsed. This is a violation if the line answers an operation. Lines
+    /// that every server can send are exceptions: `error ...` counts as `Unknown`, and `status ...`
+    /// as `Unsolicited`.
     Unreadable,
 }
 
@@ -63,7 +63,8 @@ pub struct Linearizability<S: Model>(ByLine<Checker<S>>);
 
 impl<S: Model> Linearizability<S> {
     /// Creates a checker for servers that reply in the order of each connection's requests. Every
-    /// key starts in the state `initial`. The functions get each line without its newline.
+    /// key starts in the state `initial`. `read_request` and `read_reply` get each line without its
+    /// newline.
     pub fn new(
         initial: S,
         read_request: impl Fn(&str) -> Request<S::Operation> + Send + Sync + 'static,
@@ -85,7 +86,7 @@ impl<S: Model> Linearizability<S> {
 
     /// Matches replies to requests by id, so that they may arrive in any order. `split` divides a
     /// request or reply into its id and the text for `read_request` or `read_reply`. A line for
-    /// which it returns `None` is read whole, and is matched in order with other such lines.
+    /// which `split` returns `None` is read whole, and is matched in order with other such lines.
     ///
     /// Two outstanding operations with the same id on one connection violate `unique-requests`.
     #[must_use]

@@ -212,9 +212,8 @@ pub fn add_old_disk(plan: &mut Plan, choice: Choice) {
 }
 
 /// Adds disk faults for a host between the warm-up and the heal, along with the crashes and
-/// restarts that they involve, and one more start after the heal. This is for servers that store
-/// data on disk. For other servers, a power cut is an ordinary crash, and the remaining faults have
-/// no effect.
+/// restarts that they involve, and one more start after the heal. For a server that stores nothing
+/// on disk, a power cut is an ordinary crash, and other disk faults have no effect.
 pub fn add_disk_faults(plan: &mut Plan, host: Host, families: DiskFamilies, choice: Choice) {
     let begin = plan.phases.warm_up.as_micros();
     let heal = plan.phases.heal.as_micros();

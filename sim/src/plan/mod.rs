@@ -140,8 +140,8 @@ pub enum Change {
     Connects(Direction, Connects),
     /// Breaks all connections between the two hosts, and tells both sides.
     Reset(Direction),
-    /// Breaks all connections between the two hosts, but tells only `to`. What `from` sends on them
-    /// is lost.
+    /// Breaks all connections between the two hosts, but tells only `to`. What `from` sends
+    /// on those connections is lost.
     HalfOpen(Direction),
     /// Flips a bit in this many of 1000 chunks in a direction; zero ends the fault. Only for tests
     /// of robustness: TCP's checksum keeps such damage rare.
@@ -169,7 +169,7 @@ pub enum Change {
     StopReading(Client, bool),
 }
 
-/// A direction between two hosts.
+/// The traffic from one host to another, to which a network fault applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Direction {
     /// The sender.
@@ -192,7 +192,7 @@ pub enum CrashMode {
     Silence,
 }
 
-/// The outcome of dials.
+/// What happens when one host dials another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Connects {
     /// Connection attempts succeed.
@@ -248,7 +248,7 @@ impl Plan {
     }
 
     /// Returns whether the plan flips bits on a link, as in the profile `bytes`. Servers without
-    /// checksums may then accept corrupted messages, so a checker should not enforce their
+    /// checksums may then accept corrupted messages, so a checker should not enforce the protocol's
     /// guarantees.
     #[must_use]
     pub fn corrupts_links(&self) -> bool {

@@ -13,9 +13,9 @@ use crate::trace::Record;
 use chatroom_machine::{Conn, ListenerId, RemoteId};
 use chatroom_storage::Disk;
 
-/// Returns a subject that behaves like `subject`. Its world and checker have the same types for
-/// every `subject`, so a generic wrapper, such as the simulated production driver, is compiled only
-/// once.
+/// Returns a subject that behaves like `subject`. The result's world and checker have the same
+/// types for every `subject`, so a generic wrapper, such as the simulated production driver, is
+/// compiled only once.
 pub fn erased(subject: impl Subject + 'static) -> impl Subject {
     Erased(subject)
 }
