@@ -47,10 +47,10 @@ impl Agent {
     /// Sends a one-line message, trimmed of white space, and returns the answer. The answer may
     /// have several lines, and is empty if the agent handled the message without answering.
     ///
-    /// The message is retried within a session, which lets servers deduplicate retries so that it
-    /// takes effect once. There are no retries if the server does not open a session for this
-    /// client, or if the message begins with `@grid`. In those cases, the call times out if the
-    /// agent does not answer.
+    /// The client retries within a session, which lets servers deduplicate the retries, so the
+    /// message takes effect once. There are no retries if the server does not open a session for
+    /// this client, or if the message begins with `@grid`. In those cases, the call times out if
+    /// the agent does not answer.
     ///
     /// # Errors
     /// If the message was sent and no reply arrives, the code is [`ErrorCode::Uncertain`]. A reply

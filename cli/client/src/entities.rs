@@ -120,8 +120,8 @@ impl Entities {
     /// breaks.
     ///
     /// Calls to the same entity with the same `idempotency_key` take effect once and return the
-    /// same result, even if they come from different processes. This holds for the type's retention
-    /// period (24 hours by default), counted from the last attempt.
+    /// same result, even if they come from different processes. Deduplication lasts for the
+    /// type's retention period (24 hours by default), counted from the last attempt.
     pub fn call(
         &self,
         entity_type: &str,
@@ -197,7 +197,7 @@ impl Entities {
     /// retained event. Waits up to 30 s for an event, and may return an empty list.
     ///
     /// # Errors
-    /// [`Code::Expired`] if the next event is no longer retained, or `after` is in the future.
+    /// [`Code::Expired`] if the next event is not retained, or `after` is beyond the last event.
     pub fn events(&self, entity_type: &str, key: &str, after: u64) -> Result<Vec<Event>, Error> {
         let request = Request::events(entity_type, key, Some(after))?;
         let limit = self.config.timeout + EVENTS_WAIT;
@@ -213,8 +213,8 @@ impl Entities {
     }
 
     /// Like [`Self::events`], but resumes from a position, and advances the position past the
-    /// returned events. Unlike an event number, a position also detects a gap before an entity's
-    /// first event, and detects that the grid has been replaced.
+    /// returned events. Unlike an event number, a position also detects that the entity's first
+    /// events were missed, or that the grid has been replaced.
     pub fn events_from(
         &self,
         entity_type: &str,
@@ -288,8 +288,8 @@ impl Entities {
     }
 
     /// Returns the latest runs of handlers and tasks, newest first. An empty argument matches
-    /// everything. A server knows only the runs of its own supervisors, so query each server with a
-    /// separate client.
+    /// everything. A server knows only the runs of the `chatroom run` processes connected to it, so
+    /// query each server with a separate client.
     pub fn recent(&self, entity_type: &str, key: &str, trace_id: &str) -> Result<Vec<Run>, Error> {
         activity::parse_recent(&self.ask(Request::recent(entity_type, key, trace_id)?)?)
     }
@@ -319,8 +319,9 @@ impl Entities {
         self.ask(Request::cancel(entity_type, key, name)?).map(drop)
     }
 
-    /// Fails all calls in an entity's mailbox, and returns how many there were. Clients and
-    /// callbacks get an error, and the other calls become dead letters. Requires the `admin` role.
+    /// Fails all calls in an entity's mailbox, and returns how many there were. A call's client or
+    /// callback gets the error; a call with neither becomes a [`DeadLetter`]. Requires the `admin`
+    /// role.
     pub fn purge(&self, entity_type: &str, key: &str) -> Result<u64, Error> {
         self.repair_in_bulk(Operation::Purge, entity_type, key, None)
     }
@@ -346,7 +347,7 @@ impl Entities {
         self.repair_in_bulk(Operation::Redrive, entity_type, key, number)
     }
 
-    /// Deletes the dead letters that [`Self::redrive`] would run.
+    /// Like [`Self::redrive`], but deletes the dead letters instead of retrying them.
     pub fn drop_dead_letters(
         &self,
         entity_type: &str,

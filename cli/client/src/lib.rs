@@ -1,6 +1,6 @@
 //! Blocking clients for a grid, which is a cluster of Chatroom servers. There are clients for the
 //! grid's key-value [`Store`], its [`Chat`], its [`Agent`]s (named, replicated services) and its
-//! [`entities`].
+//! [`entities`]. The glossary in `docs/start/concepts.md` defines other terms.
 //!
 //! ```no_run
 //! use chatroom_client::{Config, Store};
@@ -23,17 +23,17 @@
 //! with an error.
 //!
 //! # Failover
-//! A client uses only the servers in its configuration. Before a call, it looks for the leader
-//! again if 5 s have passed since it last looked. The client fails over if its server fails, or
-//! takes more than a second to answer a request that is safe to retry. This per-attempt limit is
-//! initially capped at a quarter of the timeout, and doubles each time it expires during a call.
-//! Because an agent may be slow to answer, an [`Agent`] fails over only if the server also fails to
-//! answer the handshake on a new connection.
+//! A client uses only the servers in its configuration. Before a call, it repeats the leader lookup
+//! if the last lookup was at least 5 s ago. The client fails over if its server fails, or if the
+//! server takes more than a second to answer a request that is safe to retry. This per-attempt
+//! limit is initially capped at a quarter of the timeout, and doubles each time it expires during a
+//! call. Because an agent may be slow to answer, an [`Agent`] fails over only if the server also
+//! fails to answer the handshake on a new connection.
 //!
 //! A watch stays connected to any working server. If the server crashes, the watch fails over
-//! immediately. If the host becomes unreachable, failover takes about 15 s. If the process hangs,
-//! the watch fails over one second after a reply was due. While nothing changes, the interval
-//! between replies doubles up to 30 s or three times the timeout, whichever is less.
+//! immediately. If the host becomes unreachable, failover takes about 15 s. If the server process
+//! hangs, the watch fails over one second after a reply was due. While nothing changes, the
+//! interval between replies doubles up to 30 s or three times the timeout, whichever is less.
 
 mod agent;
 mod chat;

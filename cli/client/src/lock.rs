@@ -17,8 +17,8 @@ pub struct Lock {
 
 impl Lock {
     /// Returns the fencing token, which is higher than that of every earlier holder. A resource
-    /// outside the store is safe from a stalled holder if it refuses tokens below the highest that
-    /// it has seen.
+    /// outside the store is safe from a stalled holder if the resource refuses tokens below the
+    /// highest that it has seen.
     #[must_use]
     pub const fn token(&self) -> u64 {
         self.token

@@ -174,7 +174,7 @@ impl Store {
     }
 
     /// Grants a lease whose time to live is `time`, from 100 ms to a day. The lease expires no
-    /// earlier than `time` after its last renewal. Calls that use it then fail with
+    /// earlier than `time` after its last renewal. Calls that use an expired lease fail with
     /// [`ErrorCode::Expired`].
     pub fn lease(&mut self, time: Duration) -> Result<Lease, Error> {
         self.grant(&mut self.pipeline.call(), time)
@@ -236,8 +236,8 @@ impl Store {
         self.change(command("", words))
     }
 
-    /// Sends a raw command without a session, and returns the reply. Retries may execute it several
-    /// times.
+    /// Sends a raw command without a session, and returns the reply. Retries may execute the
+    /// command several times.
     pub fn query(&mut self, words: &[&[u8]]) -> Result<Vec<u8>, Error> {
         self.read(&command("", words))
     }

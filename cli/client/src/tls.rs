@@ -60,7 +60,7 @@ impl Tls {
         &self.credentials
     }
 
-    /// Performs a handshake on a blocking socket. Returns the session and the server's id.
+    /// Performs a handshake on a blocking socket. Returns the TLS session and the server's id.
     ///
     /// # Errors
     /// The socket fails, or the peer is not a server of the grid.

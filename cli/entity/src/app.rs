@@ -10,7 +10,7 @@ use crate::{defaults, manifest, names, state, worker};
 use chatroom_entity_protocol::limits::{MAX_INDEXES, MAX_TYPE_NAME};
 use chatroom_entity_protocol::{is_name, is_type_name};
 
-/// An application: its entity types, tasks and hook, and what `chatroom test` checks.
+/// An application: its entity types, tasks and authorization hook, and what `chatroom test` checks.
 ///
 /// Invariants, mocks and the workload have no effect under `chatroom run`.
 #[derive(Default)]
@@ -120,8 +120,8 @@ impl App {
         self
     }
 
-    /// Replaces the calls that are generated from the types. `step` adds one call or a few, and is
-    /// repeated until the simulation has enough.
+    /// Sets the calls that clients make under `chatroom test`, replacing those generated from the
+    /// entity types. `step` adds one call or a few, and is repeated until the run has enough.
     ///
     /// Generated numbers are between -100 and 100, and keys and strings come from the same four
     /// names. Write a workload to try extreme values, or if an argument is a string with its own
@@ -134,8 +134,9 @@ impl App {
     /// Adds a simulated client that can await the results of its calls, and sleep. Several sessions
     /// run concurrently, alongside the [workload](Self::workload) and instead of generated calls.
     ///
-    /// An error only ends that session, while a panic is reported as a violation called `name`.
-    /// `script` may await only the methods of [`Session`], one at a time or joined.
+    /// An error returned by `script` only ends that session, while a panic is reported as a
+    /// violation called `name`. `script` may await only the methods of [`Session`], one at a time
+    /// or joined.
     ///
     /// `script` is an async closure, as in `async |client, random| { … }`, and needs no runtime.
     ///
@@ -154,7 +155,8 @@ impl App {
     /// Mocks the external service `S`.
     ///
     /// `Memory` is the mock's state, or `()`. It is reset to its default for each simulated run,
-    /// and shared by all mocks that use the same type. Invariants read it with [`World::memory`].
+    /// and shared by all mocks that use the same `Memory` type. Invariants read it with
+    /// [`World::memory`].
     pub fn mock<S: Service, Memory: Default + 'static>(
         mut self,
         mock: impl Fn(S, &mut Memory, &mut Random) -> Result<S::Response> + 'static,

@@ -136,7 +136,7 @@ impl<'a> TaskContext<'a> {
     }
 
     /// Returns whether the attempt must stop because it was cancelled by its entity, timed out, or
-    /// lost its server. Threads are never interrupted, so check this between steps.
+    /// lost its server. Threads are never interrupted, so call this method between steps.
     #[must_use]
     pub fn is_cancelled(&self) -> bool {
         self.supervisor.wait_for_cancel(Duration::ZERO)

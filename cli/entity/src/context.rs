@@ -92,8 +92,8 @@ impl<'a, E: Entity> Context<'a, E> {
         self.task.key
     }
 
-    /// Returns the call's unique id. Unless [`Entity::IO`] is false, it is the same each time the
-    /// handler runs for this call, so external services can use it as an idempotency key.
+    /// Returns the call's unique id. Unless [`Entity::IO`] is false, the id is the same each time
+    /// the handler runs for this call, so external services can use it as an idempotency key.
     #[must_use]
     pub fn id(&self) -> &'a str {
         self.task.id
@@ -107,14 +107,15 @@ impl<'a, E: Entity> Context<'a, E> {
     }
 
     /// Returns the date at which this call's timer was due or, without a timer, at which this run
-    /// began. Unlike the system clock, this date is simulated in tests.
+    /// of the handler began. Unlike the system clock, this date is simulated in tests.
     #[must_use]
     pub fn date(&self) -> SystemTime {
         schedule::from_millis(self.date)
     }
 
-    /// Returns the user on whose behalf the call is made, or `""`. It comes from the client or
-    /// from [the hook](crate::App::authorize). Sends, timers, tasks and callbacks inherit it.
+    /// Returns the user on whose behalf the call is made, or `""`. The caller comes from the client
+    /// or from [the authorization hook](crate::App::authorize). Sends, timers, tasks and callbacks
+    /// inherit it.
     #[must_use]
     pub fn caller(&self) -> &'a str {
         self.task.lineage.caller
@@ -196,8 +197,7 @@ impl<'a, E: Entity> Context<'a, E> {
         self.exact_delays.push(delay);
     }
 
-    /// Like [`Context::set_timer`], but fires at a date. An earlier outage does not delay the
-    /// timer.
+    /// Like [`Context::set_timer`], but fires at a date. Outages before then do not delay it.
     pub fn at(&mut self, name: &str, date: SystemTime, call: E::Call) {
         self.timer(name, Ok(Due::At(schedule::to_millis(date))), &call);
     }
@@ -226,7 +226,8 @@ impl<'a, E: Entity> Context<'a, E> {
     }
 
     /// Cancels the timer, send or task with this name, if there is one, even if it is already due.
-    /// Its callback gets [`ErrorKind::Cancelled`](crate::ErrorKind::Cancelled).
+    /// The callback of a cancelled send or task gets
+    /// [`ErrorKind::Cancelled`](crate::ErrorKind::Cancelled).
     pub fn cancel(&mut self, name: &str) {
         self.effects.push(effect::cancel(name));
     }
@@ -256,8 +257,8 @@ impl<'a, E: Entity> Context<'a, E> {
     /// Removes this entity's state, maps and timers when the call ends, and fails the deferred
     /// calls that have no reply by then. The entity's sends and tasks continue.
     ///
-    /// Do not set a timer or change the state afterwards. In tests, either mistake fails the call;
-    /// tests detect a change by running the handler again. In production, the worker logs a
+    /// Do not set a timer or change the state after `delete`. In tests, either mistake fails the
+    /// call; tests detect a change by running the handler again. In production, the worker logs a
     /// warning, and the timer is discarded. The worker warns once for each handler that both
     /// changes a field and deletes, in either order, unless the field ends up at its default.
     pub fn delete(&mut self) {

@@ -11,8 +11,8 @@ use serde::de::DeserializeOwned;
 /// [`Default`], which also supplies the fields that a stored state lacks. Stored fields that the
 /// struct lacks are kept, so old and new code can overlap during a deploy.
 ///
-/// A new field of a nested struct needs `#[serde(default)]`. Unknown fields are lost inside a list
-/// element that a handler changes.
+/// A new field of a nested struct needs `#[serde(default)]`. If a handler changes a list element,
+/// the element loses any stored fields that its type lacks.
 ///
 /// # Values
 ///
@@ -20,10 +20,10 @@ use serde::de::DeserializeOwned;
 /// again as a check before it is stored or sent. The call fails, naming the field, if a value can't
 /// be deserialized, comes back as a different struct of an untagged enum, or has a flattened key
 /// that collides with another, such as a state's `$version`. The call also fails if a stored value
-/// would change with every write. Any other difference logs a warning, since a type may normalize
-/// on purpose.
+/// would change with every write. Any other difference after this round trip logs a warning, since
+/// a type may normalize on purpose.
 ///
-/// **The comparison sees only what `Serialize` writes.** It misses a `serde(skip)` field, a
+/// **The round-trip check sees only what `Serialize` writes.** It misses a `serde(skip)` field, a
 /// serializer that masks or rounds, and untagged variants with the same content.
 ///
 /// - A map such as an `IndexMap` keeps its order. A `HashMap`, a `HashSet` and a `Value` are
@@ -33,14 +33,14 @@ use serde::de::DeserializeOwned;
 ///   warning. Only `json!` escapes this check, because it converts such a float to null itself.
 /// - `Some(None)` or `Some(())` in a state or an argument is read back as `None`, so the call fails
 ///   in tests. In production, the worker or client logs a warning.
-/// - An `f32` is written in its shortest decimal form, so `price=19.99` finds it.
+/// - An `f32` is written in its shortest decimal form, so a `find` for `price=19.99` matches it.
 /// - An integer must fit into 64 bits. An argument such as `5.0` is accepted as an integer if it is
 ///   below 2<sup>53</sup>.
 /// - A default that varies, such as a random token, is stored by the first successful call other
 ///   than a query. A default is recognized as varying only once the worker has seen two different
-///   values, so read a date or a process id in a handler instead.
-/// - A client's unknown fields are rejected, except inside a type with `serde(flatten)` or
-///   `serde(tag)`.
+///   values, so read a date or a process id in a handler, not in `Default`.
+/// - Unknown fields in a client's arguments are rejected, except inside a type with
+///   `serde(flatten)` or `serde(tag)`.
 pub trait Entity: Default + Serialize + DeserializeOwned + 'static {
     /// The name under which clients call this type and servers store its states.
     const NAME: &'static str;
@@ -58,16 +58,17 @@ pub trait Entity: Default + Serialize + DeserializeOwned + 'static {
     const INDEXES: &'static [Index] = &[];
 
     /// Whether handlers may do I/O, such as calling a [`Service`](crate::Service), using a file or
-    /// sleeping. If false, servers run a key's calls in batches and speculatively, ahead of the
-    /// log, and may discard any run.
+    /// sleeping. If false, servers run a key's calls in batches and speculatively, before the log
+    /// commits them, and may discard any run of a handler.
     ///
-    /// This covers [`Entity::upgrade`] too. Tests check only one part of this promise: a `ctx.call`
+    /// `IO = false` also applies to [`Entity::upgrade`]. Tests check it only in part: a `ctx.call`
     /// of any `Service` violates `no-io` under `chatroom test`, and panics in a `Harness`. **Files,
     /// sockets, programs and sleeps that a handler uses directly are not detected.**
     const IO: bool = true;
 
     /// The version of the state's format. Increase it and implement [`Entity::upgrade`] when older
-    /// code would misread the state. Calls wait while only older code is running.
+    /// code would misread the state. Calls to a state stored at the new version wait while only
+    /// older code is running.
     const VERSION: u32 = 1;
 
     /// The item version of each [`LazyMap`](crate::LazyMap) above version 1, by the map's

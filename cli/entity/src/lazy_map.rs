@@ -28,8 +28,8 @@ use std::ops::RangeBounds;
 /// A method that reads fails with [`Error::retry`] if the server does not answer, or if an item is
 /// not a `V`. Propagate the error with `?`. Serializing the map, as in a reply, reads all of it.
 ///
-/// The field can't be renamed. If it was a `BTreeMap<String, V>` before, its items move into the
-/// map with the next call. Unlike a state, a rewritten item loses the fields that `V` does not
+/// The field can't be renamed. If the field was a `BTreeMap<String, V>` before, its items move into
+/// the map with the next call. Unlike a state, a rewritten item loses the fields that `V` does not
 /// know.
 pub struct LazyMap<V> {
     items: Items,

@@ -3,7 +3,7 @@
 //! An *entity* is a small durable object with a type and a key, such as the account of `ann`.
 //! Servers store and replicate its state, and hand the entity's calls, one at a time, to your
 //! program. Implement [`Entity`] for each type, list the types in an [`App`], and start the
-//! executable with `chatroom run`.
+//! executable with `chatroom run`. The glossary in `docs/start/concepts.md` defines other terms.
 //!
 //! ```no_run
 //! use chatroom_entity::{App, Context, Entity, Reply, Result, reply};

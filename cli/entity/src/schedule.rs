@@ -5,7 +5,7 @@ use chatroom_entity_protocol::dates;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// When a timer set with [`Context::every`](crate::Context::every) fires. A [`Duration`] of at
-/// least one second converts into a fixed interval, measured from the call.
+/// least one second converts into a fixed interval, measured from the call that sets the timer.
 #[derive(Clone, Debug)]
 pub struct Schedule {
     rule: String,

@@ -2,7 +2,7 @@
 //!
 //! A [`Harness`] runs one entity without a server. [`simulate`] runs `chatroom test`, which checks
 //! the invariants of an [`App`](crate::App) while servers crash and calls are retried. A
-//! [`Rehearsal`] does so across a deploy, or from a backup.
+//! [`Rehearsal`] runs the same simulation across a deploy, or from a backup.
 
 mod generator;
 mod harness;
@@ -55,11 +55,13 @@ pub fn simulate(executable: impl AsRef<Path>, seeds: u64) {
 ///   versions must get the same answer, compute it from the request alone.
 /// - An `at_rest` invariant that fails after it has read `world.memory` is *set aside*: the summary
 ///   shows a warning instead of a violation. Keep such checks in separate invariants.
-/// - `world.calls` omits calls that the enum can't deserialize. If such a call succeeded on the
-///   other version, an invariant that has read that type's calls is set aside in the same way.
+/// - `world.calls` omits calls that the entity's `Call` enum can't deserialize. If such a call
+///   succeeded on the other version, an invariant that has read that type's calls is set aside in
+///   the same way.
 ///
-/// Every stored state is read, but an item of a `LazyMap` only when a handler or an invariant asks
-/// for it. If a map's value type has changed, add an invariant that iterates over the map.
+/// A rehearsal deserializes every stored state, but a `LazyMap` item only when a handler or an
+/// invariant asks for it. If a map's value type has changed, add an invariant that iterates over
+/// the map.
 #[derive(Debug)]
 #[must_use = "a rehearsal does nothing until `run` is called"]
 pub struct Rehearsal(Command);
@@ -87,7 +89,7 @@ impl Rehearsal {
         self.with("--from").with(file.as_ref())
     }
 
-    /// Sets how far a run from a backup looks ahead, as `--horizon` does.
+    /// Sets how much time a run from a backup simulates, as `--horizon` does.
     pub fn horizon(self, time: Duration) -> Self {
         self.with("--horizon")
             .with(format!("{}ms", time.as_millis()))

@@ -123,13 +123,13 @@ class Watch(_Stream[WatchCore, Change]):
     """The changes to the keys with a given prefix, delivered in order, without duplicates or gaps.
 
     Iterating blocks until the next change, and can continue after an `UnavailableError`. `ExpiredError` means that the
-    store has discarded the next change, so you need to scan again.
+    store has discarded the next change, so scan again and start a new watch.
     """
 
     def poll(self) -> list[Change]:
         """Returns the next changes, up to the end of a revision, or no changes after waiting about a second.
 
-        That wait is added to the timeout.
+        The timeout excludes that wait.
         """
         changes: list[Change] = []
         try:
@@ -146,25 +146,25 @@ class Watch(_Stream[WatchCore, Change]):
 
 
 class Store(_Pipelined[StoreCaller]):
-    """A client for the replicated key-value store: either `--protocol kv`, or the `kv` agent named by `agent`.
+    """A client for the replicated key-value store: servers that run `--protocol kv`, or the `kv` agent named `agent`.
 
-    `servers` lists the servers' master (client) ports, as in `"10000,10001"` or `["alpha:10000", "beta:10000"]`. Keys
-    and values are bytes, or text that is sent as UTF-8. All calls are linearizable. A write is retried until it is
-    answered, and the client's session ensures that it takes effect only once.
+    `servers` lists the servers' client ports (also called master ports), as in `"10000,10001"` or
+    `["alpha:10000", "beta:10000"]`. Keys and values are bytes, or text that is sent as UTF-8. All calls are
+    linearizable. A write is retried until it is answered, and takes effect only once: a session deduplicates retries.
 
     The following also holds for `Chat`, `Agent` and the clients in `chatroom.aio`:
 
     - Threads, tasks and event loops may share a client. Requests are sent in arrival order, and time spent queuing
       counts towards the timeout. After a fork, the child opens its own connection and session.
     - A call that is cancelled, or interrupted by an exception such as `KeyboardInterrupt`, may
-      still take effect once, and the client stays usable. A store's watch then continues with the
-      first change that it has not returned. A chat's watch loses nothing if it was waiting, and
+      still take effect once, and the client stays usable. An interrupted store watch continues with the
+      first change that it has not returned. An interrupted chat watch loses nothing if it was waiting for an event, and
       otherwise reports `reconnected`.
     - `close` ends a watch's iteration within about 0.1 s, even when called from a signal handler. Other clients finish
       the call in progress first. With asyncio, you await every method but `close`.
     - If a signal handler makes a call while another call is in progress, the client uses a second connection and
-      session, so the handler can revoke a lease. A watch raises `UnavailableError` instead. The same applies to
-      a call from one event loop while another loop is stopped in the middle of a call.
+      session, so the handler can, for example, revoke a lease. A watch raises `UnavailableError` instead. Both rules
+      also apply to a call from one event loop while another loop is stopped in the middle of a call.
     - If a host name resolves to several addresses, the time for each connection attempt is divided among them.
       Addresses that have failed before are tried last.
     """
@@ -208,7 +208,7 @@ class Store(_Pipelined[StoreCaller]):
         """Yields the key-value pairs whose keys begin with `prefix`, in key order.
 
         Pairs are fetched in pages of about 64 KiB. Each page is a separate call, so other clients may write between
-        pages. To see all of those writes, get the revision before the scan and watch from there.
+        pages. To see all of those writes, get the revision before the scan and watch from that revision.
         """
         pairs, has_more = self._page(prefix)
         yield from pairs
@@ -229,7 +229,7 @@ class Events(_Stream[EventsCore, Event]):
     def poll(self) -> Event | None:
         """Returns the next event, or None if there was none for about a second.
 
-        That wait is added to the timeout.
+        The timeout excludes that wait.
         """
         events: list[Event] = []
         try:
@@ -295,7 +295,7 @@ class Subscription(_Stream[SubscriptionCore, EntityEvent]):
     """
 
     def poll(self) -> list[EntityEvent]:
-        """Returns the next events, or no events after waiting about a second. That wait is added to the timeout."""
+        """Returns the next events, or no events after waiting about a second. The timeout excludes that wait."""
         events: list[EntityEvent] = []
         try:
             self._take(events, limit=None, closings=self._core.closings)
@@ -313,7 +313,8 @@ class Subscription(_Stream[SubscriptionCore, EntityEvent]):
     def position(self) -> str:
         """`last`, combined with an identifier of the stream's history.
 
-        Unlike resuming from a bare number, resuming from a position detects a recreated grid, and a gap after 0.
+        Pass it as `after` to resume. Unlike a bare number, a position causes `ExpiredError` if the grid has been
+        recreated, or if `last` is 0 and the entity's first event is no longer retained.
         """
         return self._core.position()
 
@@ -326,7 +327,7 @@ class Entities(_Client[Calls]):
     The client waits for a server that is still starting, and allows up to 1,024 calls in flight. Its methods may raise:
 
     - `Refused` or `FailedError`: the handler refused the call, or failed.
-    - `InvalidError`: the key or an argument is wrong. The message names it.
+    - `InvalidError`: the key or an argument is wrong. The message says which.
     - `NotFoundError`: there is no such type, or no such handler for clients.
     - `RejectedError`: the idempotency key was used for a different call of this entity.
     - `FullError`: the mailbox is full, or the call would grow a shard that is full. The handler may have run, but
@@ -388,8 +389,8 @@ class Entities(_Client[Calls]):
         with the same `idempotency_key` take effect once and get the same result, even from different processes.
         `caller` becomes `ctx.caller`. `traceparent` defaults to the current OpenTelemetry span.
 
-        An idempotency key is remembered for the type's retention period, and counts towards the quota for that long.
-        Servers trust the `caller` that the client gives, and scope idempotency keys to each caller.
+        An idempotency key is remembered for the type's retention period, and counts towards the shard's quota for that
+        long. Servers trust the `caller` that the client gives, and scope idempotency keys to each caller.
         """
         options = Options(idempotency_key, caller, traceparent)
         return Ref(entity, key, functools.partial(self._request, Requester.call, options=options))

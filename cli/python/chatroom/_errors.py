@@ -24,7 +24,7 @@ class TooLongError(Error):
 
 
 class ForbiddenError(Error):
-    """A certificate is not accepted, or its role does not allow this."""
+    """A certificate is not accepted, or its role does not allow the request."""
 
     code = "forbidden"
 

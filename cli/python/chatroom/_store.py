@@ -28,7 +28,7 @@ class Lock:
     """A lock that `try_lock` has acquired. `owner` is the key's value, which is unique.
 
     `token` is the fencing token, which is higher than that of every earlier holder. A resource
-    outside the store is safe from a stalled holder if it refuses tokens below the highest seen.
+    outside the store is safe from a stalled holder if the resource refuses tokens below the highest it has seen.
     """
 
     key: Data
@@ -44,7 +44,7 @@ def _millis(seconds: float) -> int:
 class Txn:
     """A transaction: a set of conditions, and writes that are applied atomically if all conditions hold.
 
-    A transaction has 1 to 128 steps, and may write each key at most once. Each method returns the transaction.
+    It has 1 to 128 conditions and writes in total, and may write each key at most once. Each method returns `self`.
     """
 
     def __init__(self) -> None:
@@ -199,7 +199,7 @@ class StoreCaller(Caller):
         return Words((yield from self._read(b"revision"))).named(b"revision")
 
     def command(self, *words: Data) -> Steps[bytes]:
-        """Sends any command in the session, so that it takes effect once, and returns the reply."""
+        """Sends a raw command in the client's session, so that it takes effect once, and returns the reply."""
         return self._change(b" ".join(map(counted, words)))
 
     def page(self, *prefix_and_after: Data) -> Steps[tuple[list[tuple[bytes, bytes]], bool]]:

@@ -1,4 +1,4 @@
-"""The clients for asyncio. They have the methods of the blocking ones, as coroutines.
+"""The clients for asyncio. They have the same methods as the blocking clients, but as coroutines.
 
     async with chatroom.aio.Store("10000,10001,10002") as store:
         await store.put("greeting", "hello")
@@ -134,7 +134,7 @@ class Watch(_Stream[WatchCore, Change]):
     async def poll(self) -> list[Change]:
         """Returns the next changes, up to the end of a revision, or no changes after waiting about a second.
 
-        That wait is added to the timeout.
+        The timeout excludes that wait.
         """
         return await self._take(limit=None, closings=self._core.closings)
 
@@ -205,7 +205,7 @@ class Events(_Stream[EventsCore, Event]):
     async def poll(self) -> Event | None:
         """Returns the next event, or None if there was none for about a second.
 
-        That wait is added to the timeout.
+        The timeout excludes that wait.
         """
         events = await self._take(limit=1, closings=self._core.closings)
         return events[0] if events else None
@@ -262,7 +262,7 @@ class Subscription(_Stream[SubscriptionCore, EntityEvent]):
     """The asyncio version of `chatroom.Subscription`."""
 
     async def poll(self) -> list[EntityEvent]:
-        """Returns the next events, or no events after waiting about a second. That wait is added to the timeout."""
+        """Returns the next events, or no events after waiting about a second. The timeout excludes that wait."""
         return await self._take(limit=None, closings=self._core.closings)
 
     @property
@@ -274,7 +274,7 @@ class Subscription(_Stream[SubscriptionCore, EntityEvent]):
     def position(self) -> str:
         """`last`, combined with an identifier of the stream's history.
 
-        Unlike resuming from a bare number, resuming from a position detects a recreated grid, and a gap after 0.
+        Pass it as `after` to resume. See `chatroom.Subscription.position`.
         """
         return self._core.position()
 

@@ -19,7 +19,7 @@ pub struct Pending {
     /// The time until this entry is due, in milliseconds of log time (the shard's clock). A
     /// negative value is the time since it began.
     pub due_in: Option<i64>,
-    /// The date at which it is due.
+    /// The date at which this entry is due.
     pub date: Option<SystemTime>,
     /// Human-readable details, such as a schedule's rule or why a task's last attempt failed.
     pub detail: String,
@@ -29,9 +29,9 @@ pub struct Pending {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Run {
-    /// When it began, if the server knows.
+    /// When the run began, if the server knows.
     pub date: Option<SystemTime>,
-    /// How long it took.
+    /// How long the run took.
     pub duration: Duration,
     /// The entity's type.
     pub entity_type: String,
@@ -45,7 +45,7 @@ pub struct Run {
     pub code: String,
     /// The beginning of an error's reason.
     pub reason: String,
-    /// The call's caller, or empty.
+    /// The user on whose behalf the call was made, or empty.
     pub caller: String,
     /// The call's W3C `traceparent`, whose parent is the span of the call that caused this one.
     pub traceparent: String,

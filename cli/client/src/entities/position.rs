@@ -25,8 +25,8 @@ impl Position {
     }
 }
 
-/// Returns the place after an event in whichever history the servers have. With 0 that is before
-/// the oldest retained event.
+/// Returns the position after the event with this number, in the servers' current history. 0 gives
+/// the position before the oldest retained event.
 impl From<u64> for Position {
     fn from(number: u64) -> Self {
         Self {

@@ -13,7 +13,7 @@ const MAX_DIGITS: usize = 8;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Event {
-    /// The event's position. An entity's events have consecutive numbers.
+    /// The event's number. An entity's events have consecutive numbers.
     pub number: u64,
     /// What the handler published.
     pub json: String,
@@ -25,7 +25,7 @@ pub struct Event {
 pub struct Summary {
     /// The state as a JSON object, if the entity has one.
     pub state: Option<String>,
-    /// `idle`, `busy`, `retrying` or `parked`.
+    /// `idle`, `busy`, `retrying` or `parked` (waiting for an operator after repeated crashes).
     pub status: String,
     /// The number of pending calls.
     pub calls: u64,
@@ -53,7 +53,7 @@ pub struct Summary {
 pub struct DeadLetter {
     /// Identifies the dead letter within its entity. Later dead letters have higher numbers.
     pub number: u64,
-    /// The log time since the failure.
+    /// The time since the failure, on the shard's clock, which stops during an outage.
     pub age: Duration,
     /// `entity`, `timer`, `callback`, or `ask` for the entity's own message to an agent.
     pub origin: String,

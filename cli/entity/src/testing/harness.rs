@@ -24,9 +24,9 @@ const FIRST_DATE: u64 = 1_893_456_000_000;
 /// One entity without a server, for unit tests.
 ///
 /// States and calls pass through JSON and its size limits, and a failed call has no effect, as in
-/// production. Sends are recorded instead of delivered: to answer one, call its callback. Timers,
-/// tasks, delays and timeouts wait for [`Harness::advance`], even if they are due immediately. A
-/// panic in a handler or task propagates to the test.
+/// production. Sends are recorded instead of delivered: to answer a send, call its callback.
+/// Timers, tasks, delays and timeouts wait for [`Harness::advance`], even if they are due
+/// immediately. A panic in a handler or task propagates to the test.
 ///
 /// The harness enforces no quota. Handlers read only the events that servers would retain by
 /// default, while `take_events` returns all events. There is only one key, so there is no `find`.
@@ -40,7 +40,7 @@ pub struct Harness<E: Entity> {
 }
 
 impl<E: Entity> Harness<E> {
-    /// Returns an entity without a state, at time zero, which is 2030-01-01 00:00 UTC.
+    /// Creates a harness for an entity without a state. The clock starts at 2030-01-01 00:00 UTC.
     ///
     /// # Panics
     /// Panics if the type's declaration is invalid.
@@ -58,7 +58,7 @@ impl<E: Entity> Harness<E> {
         }
     }
 
-    /// Sets the date at time zero.
+    /// Sets the date at which the harness's clock starts.
     #[must_use]
     pub fn with_date(mut self, date: SystemTime) -> Self {
         self.server.first_date = schedule::to_millis(date);
@@ -124,10 +124,11 @@ impl<E: Entity> Harness<E> {
         }
     }
 
-    /// Runs a public or internal handler, and returns its reply, which is null if it is deferred.
+    /// Runs a public or internal handler, and returns its reply, or null for a deferred reply.
     ///
     /// # Errors
-    /// Returns the handler's error. After [`Error::retry`](crate::Error::retry), the next call has the same id.
+    /// Returns the handler's error. After [`Error::retry`](crate::Error::retry), the next `call`
+    /// reuses the call id.
     pub fn call(&mut self, call: E::Call) -> Result<Value> {
         let call = Call::encode_checked::<E>(&call, Guard::Test)?;
         let is_public = !E::INTERNAL.contains(&call.handler.as_str());

@@ -21,7 +21,8 @@ use std::time::Duration;
 type Script = Box<dyn Fn(Session, Random) -> Running>;
 type Running = Pin<Box<dyn Future<Output = Result<()>>>>;
 
-/// A simulated client that gets results. [`App::session`](crate::App::session) provides it.
+/// A simulated client that can await the results of its calls.
+/// [`App::session`](crate::App::session) provides it.
 #[derive(Clone, Debug)]
 pub struct Session {
     steps: Rc<RefCell<Steps>>,

@@ -82,7 +82,7 @@ impl Workload {
         self.count += SESSION_CALLS;
     }
 
-    /// Sets the [caller](crate::Context::caller) for the remaining calls of this step.
+    /// Sets the [caller](crate::Context::caller) for the remaining calls of this workload step.
     pub fn set_caller(&mut self, caller: &str) {
         caller.clone_into(&mut self.caller);
     }
@@ -127,7 +127,7 @@ impl Workload {
     }
 
     /// Returns the number of calls so far, which is useful for making unique keys. A session counts
-    /// as several.
+    /// as several calls.
     #[must_use]
     pub fn count(&self) -> usize {
         self.count

@@ -71,7 +71,7 @@ impl Snapshot {
         })
     }
 
-    /// Returns the same states in their raw stored form, so a faulty upgrade can't distort them.
+    /// Returns the states of type `E` exactly as stored, so a faulty upgrade can't distort them.
     #[must_use]
     pub fn stored<E: Entity>(&self) -> BTreeMap<String, Value> {
         self.map_states::<E, _>(Json::to_value)

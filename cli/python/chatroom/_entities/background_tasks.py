@@ -58,21 +58,21 @@ def task(
     doubles each time. Raising `Refused` ends the task immediately, while raising `Retry` does not use up an attempt. At
     most `concurrency` attempts of this function run concurrently across all servers.
 
-    Additional tasks wait in a queue. A task that is waiting to retry does not count towards that limit, and rejoins the
-    queue at the back. Arguments and results support the same types as in a handler. A result that is too large or of
-    the wrong type ends the task with `failed`. `validate` and `in_clear` work as for `entity`, and apply to the
-    arguments and the result.
+    Tasks beyond the `concurrency` limit wait in a queue. A task that is waiting to retry does not count towards that
+    limit, and rejoins the queue at the back. Arguments and results support the same types as in a handler. A result
+    that is too large or of the wrong type ends the task with `failed`. `validate` and `in_clear` work as for `entity`,
+    and apply to the arguments and the result.
 
-    Define the function in a module that the application imports at startup. Workers serve only those tasks, so a
-    `Harness` rejects a task that was defined or first imported while a handler was running.
+    Define the function in a module that the application imports at startup. Workers serve only tasks defined by then,
+    so a `Harness` rejects a task that was defined or first imported while a handler was running.
 
     **Deploys.** Tasks are identified by function name. Like a send, a task waits if the deployed code lacks the
     function or can't decode the arguments, so keep the function and its parameters until no task is pending.
 
-    Newly deployed options also apply to pending tasks, and to tasks that you redrive. However, a running attempt keeps
-    its `timeout`, and continues even if `concurrency` is lowered. A retry delay that has already started keeps its
-    length. A task that has already used up the new `attempts` gets one final attempt. While hosts run different
-    versions of the code, either version's options may apply.
+    Newly deployed options also apply to pending tasks, and to failed tasks that you redrive (run again). However, a
+    running attempt keeps its `timeout`, and continues even if `concurrency` is lowered. A retry delay that has already
+    started keeps its length. A task that has already used up the new `attempts` gets one final attempt. While hosts run
+    different versions of the code, either version's options may apply.
     """
 
     def define(function: F) -> F:
@@ -230,7 +230,7 @@ class Task:
 
     @property
     def cancelled(self) -> bool:
-        """Whether this attempt must stop. A `def` should check often; an `async def` also gets `CancelledError`.
+        """Whether this attempt must stop. A `def` task should poll this; an `async def` also gets `CancelledError`.
 
         An attempt must stop once it is cancelled or has timed out. If an `async def` starts a thread, for example with
         `asyncio.to_thread`, the thread keeps running unless it checks `task.cancelled` too. A subprocess also keeps
@@ -239,7 +239,7 @@ class Task:
         return self._cancellation.is_set()
 
     def emit(self, event: object) -> None:
-        """Immediately appends an event to the owning entity's stream, however the attempt ends. Thread-safe.
+        """Immediately appends an event to the owner's stream, where it stays however the attempt ends. Thread-safe.
 
         Raises `asyncio.CancelledError` once the attempt is cancelled.
         """

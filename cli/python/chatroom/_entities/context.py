@@ -38,9 +38,9 @@ LATER = _Later()
 class Context:
     """The context of a handler's call. Effects commit with the new state, or are discarded if the handler raises.
 
-    After the handler has finished, these methods raise `RuntimeError`, which is logged. Any change to the state or to a
-    map's value after that point is lost, and is logged once no thread or asyncio task holds `self`. Both mistakes fail
-    a test.
+    After the handler has finished, the context's methods raise `RuntimeError`, which is logged. Any change to the state
+    or to a map's value after that point is lost, and is logged once no thread or asyncio task holds the entity's
+    `self`. Both mistakes fail a test.
 
     Each duration is a number of seconds or a `timedelta`, of at most 100 years.
     """
@@ -94,7 +94,7 @@ class Context:
 
     @property
     def date(self) -> datetime:
-        """The UTC date and time at which this run began or, for `at` and `every`, at which the timer was due."""
+        """The UTC date and time when this run of the handler began or, for `at` and `every`, when the timer was due."""
         return wire.load_date(self._date)
 
     def send(
@@ -119,8 +119,8 @@ class Context:
 
         If you pass the type's name instead of its class, use keyword arguments and plain JSON data. The arguments are
         checked if this worker serves the type. Types are identified by name, so if the worker serves a different class
-        with the same name, that class gets the call, with a warning. `chatroom test` rejects this if both classes have
-        fields but share none.
+        with the same name, that class gets the call, with a warning. `chatroom test` rejects such a send if both
+        classes have fields but share none.
         """
         callback = self._callback(then, context)
         if timeout is not None and then is None:
@@ -227,8 +227,9 @@ class Context:
         """Calls a handler on a cron schedule or at a fixed interval: `ctx.every("0 9 * * *").report()`.
 
         Setting the same schedule again has no effect. A schedule without a `name` is named after its handler, so a
-        different schedule for that handler replaces it. This implicit name applies to `cancel` and to timers, but not
-        to sends and tasks. To give a handler several schedules, name them; a call that sets two unnamed ones fails.
+        different schedule for that handler replaces it. `cancel` and timers match this implicit name, but sends and
+        tasks do not. To give a handler several schedules, name them; a call that sets two unnamed schedules for one
+        handler fails.
 
         An interval must be at least one second. A cron expression has the fields minute, hour, day of the month, month
         and day of the week, optionally preceded by a seconds field.
@@ -277,8 +278,8 @@ class Context:
 
         Does nothing if the name is not in use. The callback gets `cancelled` even if the real result is already in the
         mailbox, and `result.error` says whether the work had started. A task's callback runs only after all attempts
-        have stopped. A new send or task with the same name starts immediately, but its result is delivered after that
-        callback.
+        have stopped. A new send or task with the same name starts immediately, but its result is delivered after the
+        cancelled work's callback.
         """
         self._add(protocol.Cancel(wire.name(name, "timer")))
         self._schedules.pop(name, None)
@@ -311,8 +312,8 @@ class Context:
     def delete(self) -> None:
         """Removes the state, maps and timers when the handler ends, and fails the calls that still await a reply.
 
-        After this, changing the state or a map, or setting a timer, fails the call. Sends and tasks continue, and their
-        callbacks see the entity's default state. The entity's events stay readable for another hour, but only by
+        After `delete`, changing the state or a map, or setting a timer, fails the call. Sends and tasks continue, and
+        their callbacks see the entity's default state. The entity's events stay readable for another hour, but only by
         subscribers.
         """
         with self._scope.lock:
@@ -330,8 +331,8 @@ class Context:
     def reply(self, token: str, value: object = None) -> None:
         """Replies to a deferred call. Does nothing if that call has already been answered.
 
-        The value is not checked against the deferring handler's annotation here. The client or callback checks its
-        type when it arrives.
+        `reply` does not check the value against the deferring handler's return annotation. The client or callback that
+        receives the value checks its type.
         """
         token = wire.name(token, "token")
         data = self._kind.mode.output.encode(value, None)

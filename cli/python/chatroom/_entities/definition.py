@@ -61,16 +61,16 @@ def entity(
     """Makes a class an entity type, with one durable instance for each key.
 
     The annotated attributes are the state, and each needs a default. Each method whose name does not begin with `_`
-    is a handler, and takes a `Context` after `self`. docs/entities/types.md lists the types that they may use.
+    is a handler, and takes a `Context` after `self`. docs/entities/types.md lists the supported annotations.
 
     - `version`: code with a lower version never runs on a state that this code has stored.
     - `upgrade(state, version)` receives an older state's JSON object and version number, and returns the object for
       this version.
     - `index` names the fields by which clients can `find` keys.
     - `io=False` declares that the handlers and `upgrade` do no I/O. Servers then run a key's calls in batches and
-      speculatively, ahead of the log, and may discard any run.
-    - `validate="input"` runs validators and `__post_init__` only on input, so stored values come back exactly as
-      they were. It is recommended wherever a class has a validator. By default, validators also run at each read.
+      speculatively, before the log commits them, and may discard any run of a handler.
+    - `validate="input"` runs validators and `__post_init__` only on input, so stored values come back unchanged. This
+      setting is recommended wherever a class has a validator. By default, validators also run at each read.
     - `in_clear` lists fields, such as `"Entry.at"`, that have both a serializer and a validator, and that
       `validate="input"` may store without running the serializer. Such a field is rejected unless it is listed, because
       the serializer and validator may be meant to encrypt it.
@@ -79,16 +79,16 @@ def entity(
     a plain `dict`, even as a default. Assigning to an undeclared attribute of the entity, or of a dataclass in it,
     fails the call.
 
-    **Defaults.** If a call leaves a new entity at its defaults, no state is stored. The exception is a default that may
-    be generated, such as `field(default_factory=secrets.token_hex)`, even in a nested dataclass. In that case, the
+    **Defaults.** If a call leaves a new entity at its defaults, no state is stored. The exception is a default whose
+    value may vary, such as `field(default_factory=secrets.token_hex)`, even in a nested dataclass. In that case, the
     first successful call other than a query stores the state. Use a factory for such values, because Python evaluates
     `= secrets.token_hex()` once per worker, and all keys would share the result.
 
     **Other class attributes**, including those of a dataclass in the state or a map, are shared by all keys, and are
     not stored. That suits a client object or a cache, but not state. An unannotated `list`, `dict` or `set` is rejected
-    when an entity class is defined, and `chatroom test` rejects a collection that retains a call's argument. Other
-    changes to class-level data, such as `Wallet.count += 1`, cause a warning if they are detected. To share something
-    on purpose, annotate it as a `ClassVar` or give it an upper-case name.
+    when an entity class is defined, and `chatroom test` rejects a class-level collection that retains a call's
+    argument. Other changes to class-level data, such as `Wallet.count += 1`, cause a warning if they are detected. To
+    share something on purpose, annotate it as a `ClassVar` or give it an upper-case name.
 
     **Arguments.** A call with an unknown argument is invalid, unless the handler has `**rest`, as a webhook handler
     should: `def notify(self, ctx, id: str, data: Charge, **rest)`. Extra arguments are then collected in `rest`, and
@@ -98,7 +98,7 @@ def entity(
     **Threads.** Each call starts with empty context variables and the default `decimal` context, regardless of what an
     import, a test or another call has set. Threads serve many keys, so a `threading.local` suits a connection, but not
     per-call data. CPU-bound handlers share the GIL, so they run a few at a time, and other calls queue behind them. A
-    long computation delays that queue for 20 ms, or for up to 0.5 s if there are many of them.
+    long computation delays that queue for 20 ms, or for up to 0.5 s if many handlers run that long.
 
     **I/O.** With `io=False`, any I/O is a `no-io` violation under `chatroom test`, and raises `RuntimeError` in a
     `Harness`, even if the handler catches exceptions.
@@ -108,7 +108,7 @@ def entity(
     - A handler may log, trace and print; use clocks and randomness; import a module; read time zones or the files
       of an installed library; and use `ctx` and maps.
     - The check can't detect I/O done directly by native code, as when `csv.writer` or `print` is given an open file.
-      Under a profiler, it also misses threads, and any use of resources that are already open.
+      Under a profiler, the check also misses threads, and any use of resources that are already open.
     """
 
     def define(cls: type[E]) -> type[E]:

@@ -37,7 +37,7 @@ _ABSENT: Any = object()
 
 @dataclass
 class Sent:
-    """A message to an agent or to a type outside a `Harness`. The test may answer it once.
+    """A message to an agent, or to an entity type that the `Harness` does not run. The test may answer it once.
 
     `Context.send` fills in `key`, `handler` and `arguments`, and `Context.ask` fills in `text`.
     """
@@ -80,7 +80,7 @@ class DeadLetter:
 
 
 class Attempt:
-    """An attempt of a task that a `Harness` holds. The test may end it once, unless it is cancelled or times out."""
+    """A task attempt paused by `Harness.hold`. The test may end it once, unless it is cancelled or times out."""
 
     def __init__(self, agenda: Agenda, queue: Queue, job: BackgroundTask, arguments: dict[str, Any]) -> None:
         self.id = job.id
@@ -118,8 +118,8 @@ class Harness:
 
     A call returns once all the work that it triggered has run. Values pass through JSON as in production, internal
     handlers can be called, and a handler's exception propagates to the test. The clock starts at `date`, which defaults
-    to now. Handlers and tasks also read it through `time` and `datetime`. `authorize` is the hook that the `authorize`
-    method calls. `call_timeout` and `retention` correspond to the server options.
+    to now. Handlers and tasks also read that clock through `time` and `datetime`. `authorize` is the hook that the
+    `authorize` method calls. `call_timeout` and `retention` correspond to the server options.
 
     Threads may share a harness. It accepts the same calls as `Entities`. Its `client` and `aio` attributes also respond
     exactly as servers do.
@@ -137,25 +137,25 @@ class Harness:
     test. A call without a reply waits for up to the client's `timeout`, so that another thread or task can trigger the
     reply. While a client waits for a reply or an event, the harness's clock keeps pace with real time, and timers fire.
 
-    **Threads.** A `def` runs on the test's own thread, so that it can use the test's fixtures. Code that works only on
-    the importing thread, such as a global `sqlite3` connection, therefore passes here, but fails on servers and in
-    `chatroom test`.
+    **Threads.** A `def` handler or task runs on the test's own thread, so that it can use the test's fixtures. Code
+    that works only on the importing thread, such as a global `sqlite3` connection, therefore passes here, but fails on
+    servers and in `chatroom test`.
 
     **Clocks.** In handlers and tasks, the modules `time` and `datetime` show the harness's date, which moves with
-    `advance`. Without the argument `date`, real time passes for them as well. The test itself and other threads keep
-    the real clock, except for threads used by `asyncio.to_thread`.
+    `advance`. If the harness was created without `date`, those modules also advance with real time. The test itself and
+    other threads keep the real clock, except for threads used by `asyncio.to_thread`.
 
-    The patching covers `from time import time`, and a `default_factory` of an entity or a dataclass. It misses a clock
-    function that was stored elsewhere, such as in a default argument or a pydantic field (write
+    The harness's clock patching covers `from time import time`, and a `default_factory` of an entity or a dataclass. It
+    misses a clock function that was stored elsewhere, such as in a default argument or a pydantic field (write
     `default_factory=lambda: datetime.now()`). If you mock the clock yourself, your mock takes precedence.
     `time.monotonic` moves with sleeps, but not with `advance`, since global objects would carry its readings into the
     next test.
 
     **Sleeps.** `time.sleep` and `asyncio.sleep` never fire an entity's timers. In a handler, a sleep takes real time,
-    since the handler may be waiting for something real. Only sleeps of 30 s or more are skipped, and if another asyncio
-    task is running, only after a real wait of 30 s. In a background task, sleeps of a second or more are skipped.
-    Shorter sleeps, and sleeps while the event loop has an open socket or a busy thread, are skipped only once the task
-    has waited for 10 s.
+    since the handler may be waiting for something real. Only sleeps of 30 s or more are skipped. If another asyncio
+    task is running, such a sleep first waits for 30 s of real time. In a background task, sleeps of a second or more
+    are skipped. Shorter sleeps, and sleeps while the event loop has an open socket or a busy thread, are skipped only
+    once the task has waited for 10 s.
 
     As on servers, a handler is abandoned if it sleeps or awaits until `call_timeout`, or if it is an `async def` that
     calls `time.sleep` for over 3 s. The test then gets a `TimeoutError`, and the call stays in the mailbox. A task's
@@ -194,7 +194,7 @@ class Harness:
         """The same for asyncio, in any event loop."""
 
     def close(self) -> None:
-        """Does nothing, since a client can be used after `close`."""
+        """Does nothing. Like a real client, the harness stays usable after `close`."""
 
     def __enter__(self) -> Self:
         return self
@@ -308,7 +308,7 @@ class Harness:
     def set_state(self, entity: type[Any], key: str, state: dict[str, Any], *, version: int | None = None) -> None:
         """Stores a state's fields without checking them, as if the current code or another `version` had done so.
 
-        Map items are stored at their current version, or at the first version if `version` is given. Under
+        Map items are stored at the map's current version, or at version 1 if `version` is given. Under
         `validate="input"`, a state given as plain JSON data is treated as stored before that option was set.
         """
         try:
@@ -393,7 +393,7 @@ class Harness:
     ) -> str:
         """Runs the hook on a request, and returns the caller. Raises `Refused`, or the hook's own exception.
 
-        For a call, pass either `arguments` or the raw `body`, and the other is derived from it.
+        If the request is a call, pass either `arguments` or the raw `body`, and the other is derived from it.
         """
         if self._servers.code.hook is None:
             raise TypeError("Harness.authorize without a hook: expected Harness(..., authorize=FUNCTION)")

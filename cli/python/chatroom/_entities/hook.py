@@ -25,9 +25,9 @@ def authorize(function: F) -> F:
     The hook takes a `Request`, and returns the name that handlers get as `ctx.caller`. It may be an `async def`, and
     may call entities with a client.
 
-    If the hook can't decide right now, it raises `Retry`, and the request gets status 503. The same happens if a client
-    in the hook raises `UnavailableError`, `UncertainError` or `FullError`. Any other exception or result rejects the
-    request with 403. The HTTP client is told the reason only if the exception is `Refused`.
+    If the hook can't decide right now, it raises `Retry`, and the request gets status 503. The request also gets 503 if
+    a client in the hook raises `UnavailableError`, `UncertainError` or `FullError`. Any other exception or result
+    rejects the request with 403. The HTTP client is told the reason only if the exception is `Refused`.
     """
     try:
         signature_of(function).bind(None)

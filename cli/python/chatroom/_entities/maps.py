@@ -105,7 +105,7 @@ def _has_version(data: object) -> bool:
 
 
 class Map(MutableMapping[str, V]):
-    """A field of an entity that may have millions of items: `notes: chatroom.Map[str] = chatroom.Map()`.
+    """An entity field that can hold millions of items: `notes: chatroom.Map[str] = chatroom.Map()`.
 
     Its keys are strings, in ascending order. A call fetches only the items that it reads, and sees its own changes.
     Changes commit with the state, including in-place changes to a value.
@@ -115,7 +115,7 @@ class Map(MutableMapping[str, V]):
 
     An item stays at its version until a call changes it, so `upgrade` must keep handling all earlier versions, and its
     result must depend only on the item. Items migrated from a `dict` field have version 1. A call waits if it reads an
-    item of a higher version, or one whose `upgrade` raises.
+    item of a higher version, or an item for which `upgrade` raises.
 
     Keys are ordered by their UTF-8 bytes. You may change the map while iterating over it: the loop skips keys that are
     added or removed in the meantime.

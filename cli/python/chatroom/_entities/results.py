@@ -37,7 +37,7 @@ class NotFoundError(_errors.Error):
 class Retry(Exception):
     """A handler raises this to discard its effects and retry after a delay. Later calls to the same key wait.
 
-    The delay starts at 100 ms and doubles up to 10 s. This also applies in a task, regardless of its `backoff`.
+    The delay starts at 100 ms and doubles up to 10 s. `Retry` in a task uses these delays too, instead of `backoff`.
     """
 
 

@@ -53,9 +53,9 @@ def simulate(
 
     `grid` is a grid file with the agents that the entities ask. `old` is the file or the git revision from which to
     simulate a deploy, and `backup` corresponds to `--from`. A duration is a number of seconds, a `timedelta`, or a
-    string such as "30d". `limit` lowers limits, as in `{"state": "2KiB", "quota": 10_000}`. With `deny_warnings`, a
-    warning is a `Violation`, unless the tests `accept` it. The report includes the application's output from the
-    failing run, or from every seed with `capture=False`.
+    string such as "30d". `limit` lowers the servers' limits, as in `{"state": "2KiB", "quota": 10_000}`. With
+    `deny_warnings`, a warning is a `Violation`, unless the tests `accept` it. The report includes the application's
+    output from the failing run, or from every seed with `capture=False`.
 
     `simulate` adds the declarations of the calling file, and of the other modules that the test runner has imported,
     such as `conftest.py`. It skips declarations for another application, and those in a file with its own call to

@@ -37,19 +37,21 @@ _OWNER: contextvars.ContextVar[int] = contextvars.ContextVar("chatroom.session")
 class Session:
     """The client of an `async def` workload. Its calls return and raise as those of `chatroom.aio.Entities` do.
 
-    Several sessions run concurrently, alongside the other workloads, and `asyncio.gather` makes calls race. A refusal
-    or other error of a call ends the session, unless it is caught. Any other exception, such as a failed `assert`, is a
-    violation named after the workload, even in a task that the session starts and never awaits. A session that nothing
+    Several sessions run concurrently, alongside the other workloads, and `asyncio.gather` makes calls race. An uncaught
+    refusal or other error from a call ends the session. Any other exception, such as a failed `assert`, is a violation
+    named after the workload, even in an asyncio task that the session starts and never awaits. A session that nothing
     can wake gets a warning.
 
     A saved failure contains only each session's name and seed, so a replay runs your workload again, with the results
-    of the current code. A session is stopped after 100 calls and sleeps, with a warning, and shrinking may stop it
-    earlier. Under `--old`, a session runs the workload of the version that is deployed when the session starts. Before
-    the deploy, and once the other version has run a handler, the session's exceptions are reported only as warnings.
+    of the current code. A session is stopped after 100 calls and sleeps, with a warning, or earlier while a failing run
+    is being shrunk. Under `--old`, a session runs the workload of the version that is deployed when the session starts.
+    Before the deploy, and once the other version has run a handler, the session's exceptions are reported only as
+    warnings.
 
-    With `--from`, a session keeps its own keys, and the survey (the initial pass over the backup) tries the session's
-    calls on the backup's entities. Once a session has touched an entity from the backup, its exceptions are reported
-    only as warnings. It can touch one by a call, by a `find` on that type, or through sends between entities.
+    With `--from`, a session's calls are not redirected to the backup's keys, although the survey (the initial pass over
+    the backup) tries those calls on the backup's entities. Once a session has touched an entity from the
+    backup, its exceptions are reported only as warnings. Touching means calling the entity, running `find` on its type,
+    or reaching it through sends.
     """
 
     def __init__(self, types: Types, sessions: Sessions) -> None:

@@ -52,9 +52,9 @@ def invariant(entity: type[Any]) -> Callable[[F], F]:
 
     The function takes an entity and, optionally, its key. It fails by raising or by returning False.
 
-    It also fails if it returns something unevaluated, such as a generator without `all(...)` around it. An `assert`
-    without a message is reported with the values of the local variables that it mentions. The function can read all
-    items of the entity's maps.
+    The function also fails if it returns something unevaluated, such as a generator without `all(...)` around it. An
+    `assert` without a message is reported with the values of the local variables that it mentions. The function can
+    read all items of the entity's maps.
     """
     if not is_entity(entity):
         raise TypeError(f"@invariant of {_name(entity)}: expected an entity class, as in @invariant(Account)")
@@ -74,11 +74,12 @@ def at_rest(function: F) -> F:
     The function takes a `World`. It fails by raising or by returning False.
 
     Endless chains of timers, delayed sends and delayed tasks are eventually dropped, so that the run can finish. If an
-    invariant then fails, those chains and all schedules get extra rounds to satisfy it: 2,000 rounds within 100 years,
-    or 10,000 within two years, or 1,200 for chains of sends or tasks. The summary says if timers were dropped. A
-    passing run gets extra rounds only for every 25th seed, and never if it starts from a backup. Its limit is then 500
-    rounds for chains of timers, or 150 for chains of sends or tasks. So write an `at_rest` invariant that checks that
-    each chain has ended, for example that every loan is repaid.
+    invariant then fails, those chains and all schedules get extra rounds (one step of a chain, or one firing of a
+    schedule) to satisfy it: 2,000 rounds within 100 years, or 10,000 within two years, or 1,200 for chains of sends or
+    tasks. The summary says if timers were dropped. A passing run gets extra rounds only for every 25th seed, and never
+    if it starts from a backup. Its limit is then 500 rounds for chains of timers, or 150 for chains of sends or tasks.
+    To test a long chain fully, therefore, write an `at_rest` invariant that checks that the chain has ended, for
+    example that every loan is repaid.
     """
     _count_parameters(function, "(world)")
     SUITE.at_rest.append(function)
@@ -87,13 +88,13 @@ def at_rest(function: F) -> F:
 
 
 def workload(function: F) -> F:
-    """Declares a source of calls, in place of those that are generated from the handlers' annotations.
+    """Declares the calls that simulated clients make, replacing those generated from the handlers' annotations.
 
     The function takes a `Client`, and makes one call or a few, chosen with the module `random`. It is repeated until
     the run has enough calls. If there are several workloads, each repetition picks one at random.
 
-    An `async def` takes a `Session`, with which it awaits the results of its calls, and sleeps. An uncaught error from
-    a call ends the session. Any other exception, such as a failed `assert`, is a violation.
+    An `async def` workload takes a `Session`, with which it awaits the results of its calls, and sleeps. An uncaught
+    error from a call ends the session. Any other exception, such as a failed `assert`, is a violation.
     """
     _count_parameters(function, "(client)", may_await=True)
     SUITE.workloads.append(function)
@@ -107,8 +108,8 @@ def mock(target: str, *, fails: Failure | tuple[Failure, ...] | Literal[False] |
     A decorated function is the replacement itself. For a class, each run gets a new instance, created without
     arguments. Like an external service, the instance keeps its state when a handler's effects are discarded.
 
-    `fails` is an exception, an exception class, or a tuple of those. The seed then makes some calls raise one, before
-    or after the mock has run. `False` declares that the mock is not meant to fail.
+    `fails` is an exception, an exception class, or a tuple of those. The seed then makes some calls to the mock raise
+    such an exception, before or after the mock has run. `fails=False` declares that the mock is not meant to fail.
 
     `fails` applies to the public methods of a mock object too, and to the methods of any test-defined objects that the
     mock holds, as in `client.charges.create()`. To replace an `async def`, write an `async def`. A mock's exceptions go
@@ -118,7 +119,7 @@ def mock(target: str, *, fails: Failure | tuple[Failure, ...] | Literal[False] |
     **What is replaced** depends on the target, which must exist:
 
     - A function written in Python, even one wrapped in `lru_cache`, is replaced wherever it is referenced: under any
-      alias, in a table or in a default argument. Its mock can still call it.
+      alias, in a table or in a default argument. The mock can still call the original.
     - A class, an object or a built-in function is replaced under every global name in your modules, except in the
       tests that declare the mock.
     - A library's function under your module's name, such as `shop.sleep`, is replaced in that module only.
@@ -132,8 +133,8 @@ def mock(target: str, *, fails: Failure | tuple[Failure, ...] | Literal[False] |
     and records that pass through a mock are converted to the receiving version's classes. Old code uses a mock from its
     own tests only if the new tests have none for that function, or if the function's parameters or annotations have
     changed. If a parameter was only appended, and the new mock has a default for it, old code still uses the new mock.
-    A mock that is not shared misses some requests, so if an `at_rest` invariant reads that mock and fails, the failure
-    is only a warning.
+    A mock that only one version uses misses some requests, so if an `at_rest` invariant reads that mock and fails, the
+    failure is only a warning.
     """
     if not isinstance(target, str) or "." not in target:
         raise TypeError(f'@mock of {_name(target)}: expected a dotted name, as in @mock("bank.post")')

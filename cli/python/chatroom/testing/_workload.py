@@ -41,7 +41,7 @@ class Client:
     def generate(self, *entities: type[Any], caller: str = "") -> None:
         """Records a random call to one of these types, or to any, with arguments that fit the annotations.
 
-        A test without a workload has only such calls. Their keys are `ann`, `bob` and `cat`, and one number or
+        A test without a workload makes only generated calls. Their keys are `ann`, `bob` and `cat`, and one number or
         string in ten is an edge value:
 
         - A `str` is one of the keys, so that it can name an entity. Its edge values are empty, blank, capitalised,

@@ -94,8 +94,8 @@ class World(Snapshot):
         """The `states`, `stored` and `events` with which the run began. They are empty unless it had a backup.
 
         `states` decodes with the new code, so to check an `upgrade` or a renamed field, use the JSON from `stored`. An
-        invariant over two types should compare changes, since a sample of the backup may include a loan without its
-        member:
+        invariant over two types should compare changes since `start`, because a run uses a sample of the backup, which
+        may include a loan without its member:
 
         ```python
         @testing.at_rest
@@ -116,9 +116,9 @@ class World(Snapshot):
     def calls(self, entity: type[Any], handler: str | None = None) -> list[Call]:
         """Returns the clients' calls to a type, or to one of its handlers. They may have run in another order.
 
-        In a deploy, this omits the calls that one of the versions does not understand. If an omitted call succeeded, a
-        failing invariant that reads that type's calls causes only a warning. A run from a backup includes the clients'
-        calls that were waiting in a mailbox.
+        With `--old`, the list omits the calls that one of the versions does not understand. If an omitted call
+        succeeded, a failing invariant that reads that type's calls causes only a warning. A run from a backup includes
+        the clients' calls that were waiting in a mailbox.
         """
         kind = type_of(entity)
         public = [name for name, signature in kind.handlers.items() if not signature.is_internal]
