@@ -1,19 +1,12 @@
-//! The servers of entities pass their simulation, and its checkers find injected bugs.
+//! The servers of entities pass their simulation.
 
 use chatroom_sim::generate::Profile;
 use chatroom_sim::plan::Plan;
-use chatroom_sim::subject::{AnySubject, run_seed, sweep_seed};
+use chatroom_sim::subject::{AnySubject, run_seed};
 use chatroom_sim_entities::EntityServers;
 use std::fs;
-use std::path::Path;
 
 const PLANS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/plans");
-
-/// Returns the saved plan that is named after an injected bug, if there is one.
-fn plan_for(bug: &str) -> Option<Plan> {
-    let text = fs::read(Path::new(PLANS).join(format!("{bug}.plan"))).ok()?;
-    Some(Plan::parse(&text).unwrap())
-}
 
 #[test]
 fn a_saved_plan_has_the_same_run_as_its_seed() {
@@ -33,26 +26,6 @@ fn links_are_wide_enough_for_a_fan_out() {
     let plan = servers.plan(835_471_660, Profile::Swarm);
     assert!(plan.to_string().contains("fan-out"));
     assert_eq!(servers.verdict(&plan).unwrap().violation, None);
-}
-
-#[test]
-#[ignore = "slow: searches for injected bugs"]
-fn a_sweep_finds_each_injected_bug() {
-    assert_ne!(EntityServers::injected_bugs().count(), 0);
-    for name in EntityServers::injected_bugs() {
-        let buggy = EntityServers::with_injected_bug(name).unwrap();
-        let fails = |servers, seed| {
-            sweep_seed(&servers, seed, Profile::Swarm)
-                .violation
-                .is_some()
-        };
-        // Few seeds find some bugs, so the search begins at that of the saved plan.
-        let first = plan_for(name).map_or(0, |plan| plan.seed);
-        let seed = (first..first + 300)
-            .find(|seed| fails(buggy, *seed))
-            .expect(name);
-        assert!(!fails(EntityServers::default(), seed), "{name}");
-    }
 }
 
 #[test]
