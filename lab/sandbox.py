@@ -249,6 +249,13 @@ def status_of(code):
     return os.WEXITSTATUS(code) if os.WIFEXITED(code) else 128 + os.WTERMSIG(code)
 
 
+def forward(child, number):     # type: (int, int) -> None
+    """A child with its own session is out of the terminal's reach, so we signal its whole group as the terminal
+    would. A shell ignores Ctrl-C until the program that it waits for has ended."""
+    is_for_group = number != signal.SIGTERM and os.getpgid(child) == child
+    os.kill(-child if is_for_group else child, number)
+
+
 def wait(child, options=None):
     """Waits for `child`, reaping other processes. Returns its exit status, or EXCEEDED after a
     limit of `options` was exceeded."""
@@ -259,7 +266,7 @@ def wait(child, options=None):
     signal.signal(signal.SIGCHLD, lambda *_: None)
     signal.set_wakeup_fd(wake)
     for which in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT):
-        signal.signal(which, lambda number, _: os.kill(child, number))
+        signal.signal(which, lambda number, _: forward(child, number))
     while True:
         while True:
             try:

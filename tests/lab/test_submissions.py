@@ -9,6 +9,7 @@ import io
 import json
 import os
 import shutil
+import signal
 import subprocess
 import sys
 import time
@@ -60,6 +61,12 @@ def running(mark):
     return False
 
 
+def catches(pid, number):   # type: (int, int) -> bool
+    """Whether a process has installed a handler for a signal."""
+    with open("/proc/%d/status" % pid) as source:
+        return bool(int(source.read().partition("SigCgt:")[2].split()[0], 16) >> (number - 1) & 1)
+
+
 class Sandbox(Bench):
     @needs_sandbox
     def test_the_status_is_that_of_the_command(self):
@@ -98,6 +105,17 @@ class Sandbox(Bench):
             status, said = boxed(*more + ["--", "sh", "-c", "(setsid sleep %s &) ; sleep 0.3; pgrep -f 'sleep %s'"
                                           % (mark, mark)])
             self.assertEqual((status, running(mark.encode("ascii"))), (0, False), said)
+
+    def test_ctrl_c_reaches_the_program_that_a_script_waits_for(self):
+        """Like bash, this shell ends only after its child has."""
+        script = "trap exit INT; sh -c 'echo ready; sleep 20; echo survived'"
+        for more in ([], ["--no-namespaces"]) if USABLE else (["--no-namespaces"],):
+            build = subprocess.Popen([sys.executable, os.path.join(ROOT, "lab", "sandbox.py")] + more
+                                     + ["--", "sh", "-c", script], stdout=subprocess.PIPE, bufsize=0)
+            self.assertEqual(build.stdout.readline(), b"ready\n")
+            self.assertTrue(master.poll(lambda: catches(build.pid, signal.SIGQUIT), master.now() + 30))
+            build.send_signal(signal.SIGINT)
+            self.assertEqual(build.communicate()[0], b"", more)
 
     def test_processes_beyond_a_limit_are_killed(self):
         hog = "x = b'x' * (200 << 20); import time; time.sleep(60)"
