@@ -18,7 +18,7 @@ import timeline
 import timeline_excerpt
 from expected_logs import ExpectedLogs
 from grader_addresses import SPAWNING
-from master_constants import DISOBEYED, HERE
+from master_constants import DISOBEYED, HERE, PY2
 from master_waits import now
 from texts import shown, shown_pair
 from wrong_replies import violates_safety
@@ -164,15 +164,14 @@ class Case(object):
     def spawn(self, host, records, **streams):
         """Starts master.py, which writes its journal to the file `records`."""
         command, environment = self.command(), self.environment(host)
-        for stream in streams.values():     # under Python 2, every master would hold the files of all other cases
-            fcntl.fcntl(stream, fcntl.F_SETFD, fcntl.FD_CLOEXEC)
         with SPAWNING, open(self.timeline_path(), "wb") as events:
             inherited = []
             try:
                 for variable, stream in ((journal.VARIABLE, records), (timeline.VARIABLE, events)):
                     inherited.append(fcntl.fcntl(stream, fcntl.F_DUPFD, 3))     # unlike the original, it survives exec
                     environment[variable] = str(inherited[-1])
-                return subprocess.Popen(command, env=environment, close_fds=False, **streams)
+                before_exec = (lambda: inherit_only(inherited)) if PY2 else None
+                return subprocess.Popen(command, env=environment, close_fds=False, preexec_fn=before_exec, **streams)
             finally:
                 for descriptor in inherited:
                     os.close(descriptor)
@@ -239,6 +238,17 @@ class Case(object):
             if errors is None:
                 hint = [line.strip() for line in told.errors[1:2] if line.startswith(b" ")]
                 self.cause = u" ".join(shown(line) for line in told.errors[:1] + hint)
+
+
+def inherit_only(wanted):   # type: (list[int]) -> None
+    """Under Python 2, a master would inherit every file that another thread has open. If that is a program which
+    is being copied for another run, Linux would refuse to execute the copy."""
+    for descriptor in map(int, os.listdir("/dev/fd")) if os.path.isdir("/dev/fd") else range(os.sysconf("SC_OPEN_MAX")):
+        if descriptor > 2 and descriptor not in wanted:
+            try:
+                fcntl.fcntl(descriptor, fcntl.F_SETFD, fcntl.FD_CLOEXEC)
+            except IOError:
+                pass    # it is not open
 
 
 def trim(descriptor):

@@ -3,10 +3,12 @@ import json
 import os
 import subprocess
 import sys
+import tempfile
 
 import unprivileged
 from bench import Bench
 
+import grading
 import port_pool
 
 # Calls its peers once. `get` tells whether a call has arrived, or in the Paxos lab what the file STATE holds.
@@ -129,6 +131,16 @@ while me == 2 and len(os.listdir(%r)) < 2:
         rows, said = self.grade("cases")
         self.assertIn("keep state outside", said)
         self.assertEqual([row["verdict"] for row in rows], ["correct"] * 2, said)
+
+    def test_a_master_inherits_no_file_that_is_being_copied_for_another_run(self):
+        """Linux refuses to run a program that any process has open for writing."""
+        case = grading.Case("one", self.folder, self.folder, grading.arguments([]))
+        case.command = lambda: ["ls", "-l", "/proc/self/fd"]
+        with open(self.path("half-copied"), "wb"), open(self.path("listing"), "wb") as out, \
+                tempfile.TemporaryFile() as records:
+            case.spawn(self.host, records, stdout=out).wait()
+        self.assertIn("one.timeline", self.read("listing"))
+        self.assertNotIn("half-copied", self.read("listing"))
 
     def test_the_master_alone_refuses_a_cut_that_would_miss(self):
         self.change("lab/namespaces.py", "getattr(LIBC, name, None)", "None")
