@@ -37,7 +37,7 @@ WRITES = {
     "chain": ["addReplica 10000", "addReplica 10001", "add song " + WORD],
     "chat": STARTS + ["1 broadcast " + WORD],
     "commit": STARTS + ["0 add song " + WORD],
-    "paxos": STARTS + ["0 msg 0 " + WORD, "sleep 1000"],
+    "paxos": STARTS + ["0 msg 0 " + WORD, "0 waitForAck 0"],
 }
 READS = {"commit": STARTS + ["0 get song"], "paxos": STARTS + ["0 get chatLog"]}    # the labs that store files
 

@@ -132,6 +132,12 @@ while me == 2 and len(os.listdir(%r)) < 2:
         self.assertIn("keep state outside", said)
         self.assertEqual([row["verdict"] for row in rows], ["correct"] * 2, said)
 
+    def test_the_probe_waits_for_a_slow_first_decision(self):
+        slow = (SERVER % ("STATE = %r" % self.path("state"))).replace('"msg"):', '"msg"):\n        time.sleep(1)')
+        self.write("ann/server.py", "import time" + slow)
+        self.cases("", "")
+        self.assertIn("keep state outside", self.grade("cases", "--lab=paxos")[1])
+
     def test_a_master_inherits_no_file_that_is_being_copied_for_another_run(self):
         """Linux refuses to run a program that any process has open for writing."""
         case = grading.Case("one", self.folder, self.folder, grading.arguments([]))
