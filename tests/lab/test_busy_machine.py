@@ -115,13 +115,17 @@ class Grader(Bench):
         self.assertGreater(now() - began, 1.5)
 
     def test_a_failure_on_a_frozen_machine_runs_again(self):
-        self.case("late", "0 alive\nsleep 1500", "alive 0,1")
+        # The second server keeps the run going until the machine has been frozen.
+        wait = "while [ $1 = 1 -a ! -e '%s' ]; do sleep 0.1; done" % self.path("thawed")
+        self.change("ann/process", "exec", wait + "\nexec")
+        self.case("late", "0 alive\n1 start 2 10001", "alive 0,1")
         grader = self.start_grader()
         output = self.path("test_output", "ann", "late.output")
         self.assertTrue(poll(lambda: os.path.exists(output) and os.path.getsize(output), now() + 60))
         threads = ProcessTable().trees([grader.pid])[grader.pid].threads
         pids = " ".join(map(str, threads))
         subprocess.call("kill -%d %s; sleep 1.5; kill -%d %s" % (signal.SIGSTOP, pids, signal.SIGCONT, pids), shell=True)
+        self.write("thawed", "")
         self.assertIn(b"late runs again", grader.communicate()[0])
 
     def test_parallel_runs_stay_within_the_limit_on_open_files(self):
