@@ -77,7 +77,8 @@ pub const IDLE: Duration = Duration::from_millis(10_000);
 /// How long a new client waits for a free connection slot before it is rejected.
 ///
 /// The same value sets how long a rejected or evicted client has to read its error before it is
-/// closed, and how long the holder of a reserved slot must be inactive before it can be evicted.
+/// closed, and how long the holder of a slot reserved for operator commands must be inactive before
+/// it can be evicted.
 pub const PLACE_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a new link holds back broadcasts after the peer's first `ping`, waiting for the `hello`
 /// line that says where to resume.
@@ -154,8 +155,9 @@ pub struct Config<O = ()> {
     /// A number that identifies this run of the server and differs after every restart, such as the
     /// process's start time.
     ///
-    /// The default, 0, disables the `hello` handshake, and with it session resumption and rollback
-    /// detection. The server then behaves like one that implements only the lab's protocol.
+    /// The default, 0, disables the `hello` handshake between peers. The server then cannot resume
+    /// a peer's session after a reconnect, or detect that its own disk was replaced by an older
+    /// copy. It behaves like a server that implements only the lab's protocol.
     pub incarnation: u64,
     /// Whether the protocol emits an event for each message. Off by default: checkers need these
     /// events, but they are too many for production.

@@ -420,8 +420,9 @@ pub trait Protocol: Sized {
     }
 
     /// Returns whether a command must remain available to operators when all connection slots are
-    /// in use, as a backup must. Like `status`, such a command may run in a reserved slot. By
-    /// default these are the commands that need [`Role::Admin`].
+    /// in use, as a backup must. Like `status`, such a command may run in one of the extra slots
+    /// that are reserved for operators. By default these are the commands that need
+    /// [`Role::Admin`].
     #[must_use]
     fn is_for_operators(command: &Self::Command<'_>) -> bool {
         Self::needed_role(command) == Role::Admin

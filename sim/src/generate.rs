@@ -85,8 +85,8 @@ pub trait Commands {
         false
     }
 
-    /// Returns whether servers have rollback detection. If so, plans may restore an old image of a
-    /// disk.
+    /// Returns whether servers detect that a disk was replaced by an older copy. If so, plans may
+    /// restore an old image of a disk.
     fn notices_old_disks(&self) -> bool {
         false
     }

@@ -161,9 +161,9 @@
 //! A link consists of two byte streams between two incarnations. A write is accepted as far as the
 //! buffer has room. The data travels whole or in chunks. Each chunk has its own latency, but chunks
 //! arrive in order, and reads may split the data differently. Kernels are simulated as far as other
-//! hosts can observe them: they complete handshakes for a paused host, retransmit what was lost in
-//! a partition, answer data for an unknown connection with a reset, and close the connections of a
-//! dead process.
+//! hosts can observe them: they complete handshakes while the server process is paused, retransmit
+//! what was lost in a partition, answer data for an unknown connection with a reset, and close the
+//! connections of a dead process.
 //!
 //! The driver follows the rules of [`Machine`](chatroom_machine::Machine). It drains the machine's
 //! actions after every call. Before firing a timeout that could make the machine suspect a peer, it

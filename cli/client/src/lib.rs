@@ -27,8 +27,9 @@
 //! if the last lookup was at least 5 s ago. The client fails over if its server fails, or if the
 //! server takes more than a second to answer a request that is safe to retry. This per-attempt
 //! limit is initially capped at a quarter of the timeout, and doubles each time it expires during a
-//! call. Because an agent may be slow to answer, an [`Agent`] fails over only if the server also
-//! fails to answer the handshake on a new connection.
+//! call. An agent may be slow to answer, so when this limit expires, an [`Agent`] opens a new
+//! connection to the same server. It keeps waiting for the reply if that handshake succeeds, and
+//! fails over otherwise.
 //!
 //! A watch stays connected to any working server. If the server crashes, the watch fails over
 //! immediately. If the host becomes unreachable, failover takes about 15 s. If the server process

@@ -121,7 +121,8 @@ impl App {
     }
 
     /// Sets the calls that clients make under `chatroom test`, replacing those generated from the
-    /// entity types. `step` adds one call or a few, and is repeated until the run has enough.
+    /// entity types. `step` adds one call or a few, and is repeated until the run has about 8 to 30
+    /// calls, depending on the seed.
     ///
     /// Generated numbers are between -100 and 100, and keys and strings come from the same four
     /// names. Write a workload to try extreme values, or if an argument is a string with its own

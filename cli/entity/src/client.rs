@@ -109,8 +109,8 @@ impl<E: Entity> Ref<E> {
     }
 
     /// Calls a handler so that any process can safely retry the call. Calls to this entity with the
-    /// same idempotency key take effect only once. The key is remembered for 24 hours after the
-    /// last attempt.
+    /// same idempotency key take effect only once. After the last attempt, the idempotency key is
+    /// remembered for the type's retention period, which is 24 hours by default.
     ///
     /// # Errors
     /// The errors of [`Ref::call`], and [`Code::Rejected`] if the key was used for a different call.

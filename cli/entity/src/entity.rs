@@ -58,8 +58,8 @@ pub trait Entity: Default + Serialize + DeserializeOwned + 'static {
     const INDEXES: &'static [Index] = &[];
 
     /// Whether handlers may do I/O, such as calling a [`Service`](crate::Service), using a file or
-    /// sleeping. If false, servers run a key's calls in batches and speculatively, before the log
-    /// commits them, and may discard any run of a handler.
+    /// sleeping. If false, servers run a key's calls in batches and speculatively, before the
+    /// replicated log commits them, and may discard any run of a handler.
     ///
     /// `IO = false` also applies to [`Entity::upgrade`]. Tests check it only in part: a `ctx.call`
     /// of any `Service` violates `no-io` under `chatroom test`, and panics in a `Harness`. **Files,

@@ -77,7 +77,8 @@ impl<'a, E: Entity> Sent<'a, E> {
 }
 
 /// A task of type `T` that an entity of type `E` has started. Unless you call [`Started::then`],
-/// its result is discarded, and its failure becomes a dead letter of the entity.
+/// its result is discarded, and its failure becomes a dead letter of the entity, which is kept for
+/// an operator to inspect.
 pub struct Started<'a, E, T> {
     sent: Sent<'a, E>,
     id: String,

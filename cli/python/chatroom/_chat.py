@@ -21,7 +21,7 @@ _EVENT = re.compile(r"(delivered|up|down|gap) ([0-9]+)(?: (.*))?", re.DOTALL)
 class Event(NamedTuple):
     """An event in a chat. `kind` is one of the following:
 
-    - `delivered`: `text`, which `server` broadcast, was added to the log.
+    - `delivered`: `text`, which `server` broadcast, was added to the watched server's message log.
     - `up`, `down`: `server` came up or went down.
     - `gap`: the watched server has missed `missed` messages from `server`.
     - `reconnected`: the events continue on a new connection. Messages have no sequence numbers to resume from, so some

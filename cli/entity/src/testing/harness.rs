@@ -28,9 +28,10 @@ const FIRST_DATE: u64 = 1_893_456_000_000;
 /// Timers, tasks, delays and timeouts wait for [`Harness::advance`], even if they are due
 /// immediately. A panic in a handler or task propagates to the test.
 ///
-/// The harness enforces no quota. Handlers read only the events that servers would retain by
-/// default, while `take_events` returns all events. There is only one key, so there is no `find`.
-/// There is no mailbox either: a retry error is returned to the test, and takes no time.
+/// The harness does not enforce a shard's storage quota. Handlers read only the events that servers
+/// would retain by default, while `take_events` returns all events. There is only one key, so there
+/// is no `find`. There is no mailbox either: a retry error is returned to the test, and takes no
+/// time.
 pub struct Harness<E: Entity> {
     server: Server,
     caller: String,

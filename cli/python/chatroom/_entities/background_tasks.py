@@ -239,9 +239,9 @@ class Task:
         return self._cancellation.is_set()
 
     def emit(self, event: object) -> None:
-        """Immediately appends an event to the owner's stream, where it stays however the attempt ends. Thread-safe.
+        """Immediately appends an event to the stream of the entity that started the task. Thread-safe.
 
-        Raises `asyncio.CancelledError` once the attempt is cancelled.
+        The event stays however the attempt ends. Raises `asyncio.CancelledError` once the attempt is cancelled.
         """
         text = wire.dumps(self._host.code.tasks[self._task.handler].mode.output.encode(event, None), "event")
         with self._lock:

@@ -115,7 +115,8 @@ class Context:
         to `cancel`.
 
         The timeout starts when the call is sent, and a late result is dropped. Neither a timeout nor `cancel` removes
-        the call from the receiver's mailbox. Without a callback, an error becomes a dead letter.
+        the call from the receiver's mailbox. Without a callback, an error becomes a dead letter, which is kept for an
+        operator to inspect.
 
         If you pass the type's name instead of its class, use keyword arguments and plain JSON data. The arguments are
         checked if this worker serves the type. Types are identified by name, so if the worker serves a different class

@@ -124,8 +124,8 @@ class Harness:
     Threads may share a harness. It accepts the same calls as `Entities`. Its `client` and `aio` attributes also respond
     exactly as servers do.
 
-    The harness enforces the per-entity and per-call limits, but no quota. Handlers and subscribers get only the events
-    that servers would retain by default.
+    The harness enforces the per-entity and per-call limits, but not a shard's storage quota. Handlers and subscribers
+    get only the events that servers would retain by default.
 
     **Tasks** run as soon as possible, and `advance` moves past their retry delays. External services may fail, so a
     task's exception only ends its attempt. However, an error that indicates a bug propagates to the test: an
@@ -391,7 +391,9 @@ class Harness:
         headers: Mapping[str, str] | None = None,
         body: bytes | None = None,
     ) -> str:
-        """Runs the hook on a request, and returns the caller. Raises `Refused`, or the hook's own exception.
+        """Runs the authorization hook on a request, and returns the caller.
+
+        Raises `Refused`, or the hook's own exception.
 
         If the request is a call, pass either `arguments` or the raw `body`, and the other is derived from it.
         """

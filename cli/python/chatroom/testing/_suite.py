@@ -91,7 +91,8 @@ def workload(function: F) -> F:
     """Declares the calls that simulated clients make, replacing those generated from the handlers' annotations.
 
     The function takes a `Client`, and makes one call or a few, chosen with the module `random`. It is repeated until
-    the run has enough calls. If there are several workloads, each repetition picks one at random.
+    the run has about 8 to 30 calls, depending on the seed. If there are several workloads, each repetition picks one
+    at random.
 
     An `async def` workload takes a `Session`, with which it awaits the results of its calls, and sleeps. An uncaught
     error from a call ends the session. Any other exception, such as a failed `assert`, is a violation.
