@@ -5,8 +5,8 @@
 `python3 sandbox.py [OPTIONS] -- COMMAND…`. The program has a private loopback network, sees only
 its own processes, can read the machine's files except the hidden ones, and can write to /tmp and to
 the folders that the options name. When COMMAND ends, every process that it started is killed,
-including detached ones. Needs Linux 5.11 and either root or unprivileged user namespaces. Python
-2.7 and 3.
+including detached ones. SIGALRM kills them all early. Needs Linux 5.11 and either root or
+unprivileged user namespaces. Python 2.7 and 3.
 """
 from __future__ import print_function
 
@@ -311,7 +311,10 @@ def run_bare(options):
         os.setsid()     # for its share of the processors, as in `run`
         limit(options)
         execute(options.command)
+    # No namespace ends with this process, so it must outlive the signal to kill the command's descendants.
+    signal.signal(signal.SIGALRM, lambda *_: os.kill(command, signal.SIGKILL))
     status = wait(command, options)
+    signal.signal(signal.SIGALRM, signal.SIG_IGN)
     while True:
         left = descendants()
         if not left:

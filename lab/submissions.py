@@ -11,6 +11,7 @@ import fnmatch
 import os
 import re
 import shutil
+import signal
 import subprocess
 import sys
 import tempfile
@@ -82,6 +83,7 @@ class Submission(object):
         self.work = path        # where it is built and run
         self.scratch = ""       # a hidden folder that is removed after marking
         self.home = None
+        self.stopping = threading.Event()
         self.hidden = []
         self.program = own_program() if path == HERE else None      # it may be in a hidden folder, such as /tmp
         self.readable = [self.program] if self.program else []
@@ -95,9 +97,10 @@ class Submission(object):
                                                   [os.path.realpath(each) for each in written if each])
         make_folder(self.kept)
 
-    def prepare(self, scratch):    # type: (str) -> None
-        """Copies and builds the submission."""
+    def prepare(self, scratch, stopping=None):    # type: (str, threading.Event | None) -> None
+        """Copies and builds the submission. Setting `stopping` kills the build."""
         self.scratch = scratch
+        self.stopping = stopping or self.stopping
         try:
             self.home = homes.create(scratch, self.hidden, self.options.namespaces)
             if self.path == HERE:
@@ -161,14 +164,15 @@ class Submission(object):
             with SPAWNING:
                 running = subprocess.Popen(command, cwd=self.work, stdin=null, stdout=out, stderr=out, close_fds=True,
                                            env=dict(os.environ, **self.home.variables()))
-            timer = threading.Timer(seconds, running.kill)
-            timer.start()
-            status = running.wait()
-            timer.cancel()
+            while running.poll() is None:
+                if self.stopping.wait(0.02) or now() >= until:
+                    running.send_signal(signal.SIGALRM)
+                    running.wait()
+            status = running.returncode
             if status < 0 and now() < until:
                 raise NotRun(u"the sandbox of ./%s was killed by signal %d" % (program, -status))
             out.seek(0)
-            return None if status < 0 else status, out.read()
+            return None if status and now() >= until else status, out.read()
 
     def check_sandbox(self):
         """Raises NotRun if the sandbox fails: a build may have ended with the same status."""
@@ -524,7 +528,7 @@ def mark(cases, kept, options):
             submission.hidden = hidden
         builds = options.jobs or min(BUILDS, capacity.cores())
         run_all([each for each in submissions if each in unfinished], builds if options.namespaces else 1,
-                lambda submission, _: submission.prepare(scratch))
+                lambda submission, stopping: submission.prepare(scratch, stopping))
         run_cases(planned, points, options, sheet)
     except (SystemExit, EnvironmentError):
         sheet.save_so_far()

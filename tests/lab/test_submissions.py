@@ -16,6 +16,7 @@ import time
 import unittest
 import xml.etree.ElementTree as xml
 
+import unprivileged
 from bench import Bench, ROOT
 
 import master
@@ -187,6 +188,31 @@ class Marks(Bench):
         self.case("alone", "0 start 1 10000\n0 alive\n", "alive 0")
         self.case("speaks", "0 start 1 10000\n0 broadcast x\n0 get\n", "messages x")
         self.write("cases/points", "# by heart\nspeak* 2.5\n")
+
+    def endless_builds(self):
+        """Yields a grader for each kind of sandbox, and a word in the command line of a program that its build runs."""
+        mark = "600.%d" % os.getpid()
+        self.submit("endless", self.foreign, "sleep %s\nexit 0" % mark)
+        os.mkdir(self.path("home"))
+        command = [sys.executable, "grading.py", "cases", "--submission=class/endless", "--marks=marks.csv"]
+        for prefix in ([], unprivileged.COMMAND):
+            grader = subprocess.Popen(prefix + command, cwd=self.folder, env=self.environment(HOME=self.path("home")),
+                                      stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
+            yield grader, mark.encode("ascii")
+
+    def test_nothing_of_a_build_outlasts_its_time_limit(self):
+        self.change("lab/submissions.py", "BUILD_SECONDS = 600", "BUILD_SECONDS = 2")
+        for grader, mark in self.endless_builds():
+            self.assertIn(b"./build did not end within 2 s", grader.communicate()[0])
+            self.assertTrue(master.poll(lambda mark=mark: not running(mark), master.now() + 30))
+
+    def test_nothing_of_a_build_outlasts_a_terminated_grader(self):
+        for grader, mark in self.endless_builds():
+            self.assertTrue(master.poll(lambda mark=mark: running(mark), master.now() + 60))
+            grader.terminate()
+            self.assertIn(b"add --resume", grader.communicate()[0])
+            self.assertTrue(master.poll(lambda mark=mark: not running(mark), master.now() + 30))
+            self.assertFalse(os.path.exists(self.path("marks.csv")))
 
     @needs_sandbox
     def test_every_submission_gets_a_verdict_quickly(self):
