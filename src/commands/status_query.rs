@@ -79,8 +79,11 @@ impl StatusPoller {
                  TLS, also set --tls-cert",
             ));
         };
+        // A server keeps the list that it started with, even if the grid has shrunk since.
+        let size = first.field("servers").and_then(|size| size.parse().ok());
         let known = first.list("clients").into_iter().map(str::to_owned);
-        let known: Vec<(u32, String)> = (0..).zip(known).filter(|(_, at)| at != "-").collect();
+        let known = (0..size.unwrap_or(u32::MAX)).zip(known);
+        let known: Vec<(u32, String)> = known.filter(|(_, at)| at != "-").collect();
         for member in members.iter_mut().filter(|member| member.id.is_none()) {
             let same = known
                 .iter()

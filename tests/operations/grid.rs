@@ -351,6 +351,9 @@ fn sighup_applies_membership_changes() {
         reload([&first, &second], "grid resized from 3 to 2 servers");
         first.0.master().send("broadcast left");
         next_is("delivered 0 left");
+        let output = run(&format!("status --grid {file}"));
+        let rows = text(&output.stdout).lines().skip(1);
+        assert_eq!(rows.count(), 2, "{output:?}");
     }
 }
 
