@@ -138,3 +138,6 @@ pub use supervisor::Supervisor;
 pub use table::{Placement, Table};
 pub use trace::Traced;
 pub use types::{Locks, Machine, Store, types};
+
+/// False in a server-only build, so that the compiler removes the branches of injected bugs.
+const HAS_INJECTED_BUGS: bool = cfg!(any(feature = "_simulation", not(feature = "_server-only")));

@@ -71,12 +71,10 @@ pub(super) enum Bug {
 }
 
 impl Entities {
-    /// Returns whether a test has injected `bug`. In a server-only build this is always false, so
-    /// the compiler removes the faulty branches.
+    /// Returns whether a test has injected `bug`.
     #[inline]
     pub(super) fn injects(&self, bug: Bug) -> bool {
-        cfg!(any(feature = "_simulation", not(feature = "_server-only")))
-            && self.injected_bug == Some(bug)
+        crate::HAS_INJECTED_BUGS && self.injected_bug == Some(bug)
     }
 
     pub(crate) fn injects_stale_queries(&self) -> bool {

@@ -17,8 +17,9 @@ const IMPORT_AHEAD: u64 = 8;
 
 impl Groups {
     pub(crate) fn room(&self, cx: &Cx<'_>) -> Room {
+        let is_ignored = crate::HAS_INJECTED_BUGS && self.ignores_free_space;
         Room {
-            free: cx.free_space().filter(|_| !self.ignores_free_space),
+            free: cx.free_space().filter(|_| !is_ignored),
             unit: self.setup.high_water as u64,
         }
     }
