@@ -56,8 +56,9 @@ STOP_SWEEPS = "$CI_SCRATCH/stop-sweeps"
 
 STEPS = [
     # Only what the tests need, so that it is ready when the first build is. Older versions of pip lack --group.
+    # Workers write no bytecode, so each of them would compile pydantic if pip had not.
     Step("python", GATE, SIDE,
-         f"python3 -m venv target/python; {PYTHON} {PIP} 'pip>=25.1'; {PYTHON} {PIP} --group test"),
+         f"python3 -m venv target/python; {PYTHON} {PIP} 'pip>=25.1'; {PYTHON} {PIP} --compile --group test"),
 
     # The README's two commands. The first builds only if nothing else has.
     Step("first-run", GATE, MAIN, "python3 master.py < tests/message.input | diff tests/message.output -"),

@@ -14,13 +14,14 @@ a suite also fails if it skips a test, unless runner/skips.py allows that.
 from __future__ import annotations
 
 import argparse
+import compileall
 import os
 import resource
 import sys
 import time
 
 from runner import report, skips
-from runner.cargo import Build, test_targets
+from runner.cargo import ROOT, Build, test_targets
 from runner.execution import execute, interruptible
 from runner.suites import Tier, choose, find_suites
 
@@ -69,6 +70,9 @@ def main() -> int:
         build = Build.quick(only=[])
     else:
         build = Build.quick(only=[suite.target for suite in chosen if suite.target])
+    # The tests start hundreds of interpreters. With PYTHONDONTWRITEBYTECODE, each would compile these again.
+    for package in ("cli/python/chatroom", "lab"):
+        compileall.compile_dir(ROOT / package, quiet=2)
     to_build = processor_time()
 
     begin = time.monotonic()
