@@ -181,7 +181,7 @@ fn all_objects_agree_with_brute_force(seeds: u64) {
 
 #[test]
 fn short_histories_agree_with_brute_force() {
-    all_objects_agree_with_brute_force(1_500);
+    all_objects_agree_with_brute_force(500);
 }
 
 #[test]

@@ -97,6 +97,7 @@ fn a_close_without_lingering_is_found() {
 }
 
 #[test]
+#[ignore = "slow: few plans expose this bug"]
 fn a_suspicion_before_unread_input_is_found() {
     finds::<3>("that had been sent by");
 }

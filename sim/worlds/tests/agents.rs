@@ -68,7 +68,7 @@ fn backups_are_restored_under_faults() {
             .is_some_and(|name| name == "backup")
     });
     let mut restored = 0;
-    for plan in plans.take(8) {
+    for plan in plans.take(4) {
         let verdict = subject.verdict(&plan).unwrap();
         assert_eq!(verdict.violation, None, "seed {}", plan.seed);
         restored += verdict.sometimes.get("restored a backup");

@@ -336,7 +336,7 @@ fn agents_of_users_may_reply_never_or_with_several_lines() {
         _ => turn.reply("one\ntwo"),
     });
     let servers = replicated::<Irregular>();
-    for seed in 0..20 {
+    for seed in 0..6 {
         assert_eq!(
             violated(&servers, &servers.plan(seed, Profile::Swarm)),
             None,

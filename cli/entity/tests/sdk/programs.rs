@@ -290,7 +290,8 @@ fn compare(worker: &mut Worker, python: &mut InPython, seed: u64) -> Vec<Played>
 fn the_harnesses_agree_with_the_server() {
     let mut worker = start_worker();
     let mut python = InPython::start();
-    for seed in QUICK_SEEDS {
+    // `the_quick_programs_reveal_injected_bugs` compares them all.
+    for seed in QUICK_SEEDS.take(40) {
         compare(&mut worker, &mut python, seed);
     }
 }

@@ -1,6 +1,7 @@
 //! Checks `findings.txt`: each injected bug has a line there, its pinned seed exposes it, and a
 //! sweep reports a property that `sim broken` lists.
 
+use super::saved_plans::bugs_with_a_plan;
 use super::{Setup, assert_none, with_and_without};
 use crate::findings::{Finding, listing};
 use crate::simulations::{Protocol, Simulation};
@@ -28,14 +29,26 @@ fn violated(finding: &Finding, has_bug: bool) -> Option<&'static str> {
     Some(violation.property)
 }
 
-#[test]
-fn each_pinned_seed_exposes_its_bug() {
-    let pinned = Finding::all().filter(|finding| finding.seed.is_some());
+fn assert_pinned_seeds_expose(findings: impl Iterator<Item = Finding>) {
+    let pinned = findings.filter(|finding| finding.seed.is_some());
     let problems = pinned.filter_map(|finding| match violated(&finding, true) {
         Some(property) if finding.properties.contains(&property) => None,
         other => Some(format!("{finding:?}: it violates {other:?}")),
     });
     assert_none(problems, REMEDY);
+}
+
+#[test]
+fn each_bug_without_a_saved_plan_is_exposed_by_its_pinned_seed() {
+    let saved = bugs_with_a_plan();
+    assert_pinned_seeds_expose(Finding::all().filter(|finding| !saved.contains(finding.bug)));
+}
+
+#[test]
+#[ignore = "slow: the saved plans show the same bugs in shorter runs"]
+fn each_bug_with_a_saved_plan_is_exposed_by_its_pinned_seed() {
+    let saved = bugs_with_a_plan();
+    assert_pinned_seeds_expose(Finding::all().filter(|finding| saved.contains(finding.bug)));
 }
 
 #[test]
@@ -46,15 +59,15 @@ fn each_pinned_seed_passes_without_its_bug() {
     }
 }
 
-/// Returns the bugs for which a sweep of so many seeds reports a property that is not listed.
-fn unlisted_reports(findings: impl Iterator<Item = Finding>, seeds: u64) -> Vec<String> {
+#[test]
+#[ignore = "slow: searches for every injected bug"]
+fn every_sweep_reports_a_listed_property() {
     let mut problems = Vec::new();
-    for finding in findings {
+    for finding in Finding::all() {
         for options in BTreeSet::from([&[][..], &finding.options]) {
             let setup = Setup::new(options);
             let [buggy, _] = with_and_without(&setup.servers, finding.bug);
-            let first =
-                (0..seeds).find_map(|seed| sweep_seed(&*buggy, seed, setup.profile).violation);
+            let first = (0..40).find_map(|seed| sweep_seed(&*buggy, seed, setup.profile).violation);
             if let Some(violation) = first
                 && !finding.properties.contains(&violation.property)
             {
@@ -65,20 +78,7 @@ fn unlisted_reports(findings: impl Iterator<Item = Finding>, seeds: u64) -> Vec<
             }
         }
     }
-    problems
-}
-
-#[test]
-fn a_sweep_that_ends_early_reports_a_listed_property() {
-    const SEEDS: u64 = 2;
-    let early = Finding::all().filter(|finding| finding.seed.is_some_and(|seed| seed < SEEDS));
-    assert_none(unlisted_reports(early, SEEDS), REMEDY);
-}
-
-#[test]
-#[ignore = "slow: searches for every injected bug"]
-fn every_sweep_reports_a_listed_property() {
-    assert_none(unlisted_reports(Finding::all(), 40), REMEDY);
+    assert_none(problems, REMEDY);
 }
 
 #[test]

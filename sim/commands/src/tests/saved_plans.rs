@@ -185,6 +185,13 @@ impl Saved {
     }
 }
 
+/// Returns the injected bugs that a saved plan exposes.
+pub(super) fn bugs_with_a_plan() -> BTreeSet<String> {
+    let plans = Saved::all();
+    let found = plans.iter().flat_map(Saved::finds);
+    found.map(|(bug, _)| bug.to_owned()).collect()
+}
+
 #[test]
 fn each_plan_passes_and_reaches_what_it_was_saved_for() {
     let may_write = env::var("CHATROOM_GOLDEN").is_ok_and(|how| how == "write");

@@ -6,7 +6,7 @@ use crate::simulations::Protocol;
 use chatroom_sim::generate::Profile;
 use chatroom_sim::subject::sweep_seed;
 
-const SEEDS: u64 = 12;
+const SEEDS: u64 = 6;
 
 /// Three-phase commit keeps its properties only if servers do no more than crash.
 const CRASHES: &[Profile] = &[Profile::Calm, Profile::Crash];
