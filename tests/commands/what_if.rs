@@ -75,7 +75,9 @@ fn replies_that_would_differ_are_listed_with_reasons() {
         "without faults: 2 of 7 replies differ\n  request 3, \"buy tea\": \"receipt 1: tea, bye\" \
          instead of \"receipt 1: tea, come again\"\n    the agents' code answers so",
         "it is refused with these settings: receipts type=kv voters=3 shards=2 without=scan\n",
-        "stock answers only while its client's server reaches 2 of its 3 replicas\n",
+        // This request arrives as the cut begins. Whether a later one meets the cut depends on the
+        // recorded pauses.
+        "receipts answers only while its client's server reaches 2 of its 3 replicas\n",
         "if all servers lose power: 1 of 7 replies differ\n  request 7, \"take milk\" to stock: \
          \"no milk\" instead of \"took milk\"\n    stock is not durable",
     ] {
