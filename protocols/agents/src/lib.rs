@@ -92,7 +92,7 @@ mod format;
 mod frame;
 #[cfg(any(feature = "_simulation", not(feature = "_server-only")))]
 pub mod harness;
-#[cfg(not(feature = "_server-only"))]
+#[cfg(any(feature = "_simulation", not(feature = "_server-only")))]
 #[doc(hidden)]
 pub mod inspect;
 mod journal;
