@@ -50,7 +50,7 @@ def unpack(path, folder):   # type: (str, str) -> None
         elif zipfile.is_zipfile(path):
             unpacker.read_zip(path)
         else:
-            raise ValueError("expected a ZIP or tar file")
+            raise ValueError("expected a ZIP or tar file that is complete and undamaged")
         unpacker.make_links()
     except Exception as error:      # each compression has errors of its own
         if isinstance(error, MemoryError) or getattr(error, "errno", None) not in BAD_CONTENTS:
