@@ -9,6 +9,7 @@ import os
 from texts import raw
 
 FIELDS = ("faults", "stderr", "cause", "failed_start", "seconds", "timeline", "untested", "guarantees")
+ORIGIN = ".origin"      # in the folder of a submission's runs: the path of the submission
 
 
 def digest(parts):      # type: (list[bytes]) -> str
@@ -50,3 +51,23 @@ def restore(path, key, run):    # type: (str, str, object) -> bool
     for name, value in zip(FIELDS, values):
         setattr(run, name, value)
     return True
+
+
+def save_origin(folder, path):      # type: (str, str) -> None
+    with open(os.path.join(folder, ORIGIN), "wb") as out:
+        out.write(raw(path))
+
+
+def follow_renames(kept, paths, folders):   # type: (str, list[str], list[str]) -> None
+    """Moves the runs of submissions to their current folders. A name has the parts in which a path differs from
+    the others, so adding one submission can rename them all."""
+    wanted = dict(zip(map(raw, paths), folders))
+    for name in os.listdir(kept):
+        old = os.path.join(kept, name)
+        try:
+            with open(os.path.join(old, ORIGIN), "rb") as source:
+                new = wanted.get(source.read())
+            if new and not os.path.exists(new):
+                os.rename(old, new)
+        except EnvironmentError:
+            pass    # it belongs to no submission, or its cases run again

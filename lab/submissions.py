@@ -263,6 +263,7 @@ class SubmissionCase(Case):
         self.submission.failed |= bool(self.faults)
         if self.starts_servers() and not (self.skipped or self.unmarked):
             saved_runs.save(self.saved, self.original_key or self.key(), self)
+            saved_runs.save_origin(self.submission.kept, self.submission.path)
 
     def restore(self):
         self.restored = os.path.exists(self.saved) and saved_runs.restore(self.saved, self.key(), self)
@@ -502,6 +503,8 @@ def mark(cases, kept, options):
     paths = handed_in.find(options.submission)
     parts = names(paths)
     folders = kept_folders(kept, [REFERENCE, generated.FOLDER, REPLAYS] + parts)
+    if options.resume:
+        saved_runs.follow_renames(kept, paths, folders[3:])
     submissions = [Submission(*each + (options,)) for each in zip(parts, paths, folders[3:])]
     if options.reference:
         submissions.insert(0, Submission(REFERENCE, HERE, folders[0], options))

@@ -56,6 +56,14 @@ class Class(Bench):
         grader.send_signal(signal.SIGINT)
         self.assertIn(b"add --resume", grader.communicate()[1])
 
+    def test_a_late_submission_that_renames_the_others_repeats_none_of_their_runs(self):
+        early = self.hand_in("early/ann") + self.hand_in("early/bob")
+        self.grade(early)
+        status, said = self.grade(early + self.hand_in("late/eve") + ["--resume"])
+        self.assertEqual(status, 0, said)
+        self.assertIn(b"2 of 3 runs are done already", said)
+        self.assertFalse(os.path.exists(self.path("test_output", "ann")))
+
     def test_an_interrupted_run_keeps_its_marks_and_goes_on(self):
         given = self.hand_in("ann") + self.hand_in("bob", "sleep 100") + ["--marks", self.path("marks.csv")]
         self.interrupt(given, ["1", ""])
