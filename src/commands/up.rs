@@ -20,7 +20,7 @@ use chatroom_up::{
 use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use std::env;
-use std::fs::File;
+use std::fs::{self, File};
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, ErrorKind, Read};
 use std::path::{Path, PathBuf};
@@ -196,14 +196,19 @@ impl Up {
         })?;
         // Process ids repeat in containers, where the servers would find the files of a killed run.
         let run = RandomState::new().hash_one(());
+        let state = env::temp_dir().join(format!("chatroom-up-{run:016x}"));
+        let protocol = self.protocol.in_order(self.order);
+        if protocol.stores() {
+            check_state_directory(&state)?;
+        }
         Ok(Settings {
             servers: self.servers,
-            protocol: self.protocol.in_order(self.order),
+            protocol,
             port: self.port,
             source: Source::Started(Started {
                 binary,
                 runtime: self.runtime.name(),
-                state: env::temp_dir().join(format!("chatroom-up-{run:016x}")),
+                state,
             }),
         })
     }
@@ -304,6 +309,17 @@ impl Up {
             source: Source::Recorded(events),
         })
     }
+}
+
+/// Checks that the servers can create their directory, since only the page would show their errors.
+fn check_state_directory(state: &Path) -> Result<(), Failure> {
+    let created = fs::create_dir_all(state).and_then(|()| fs::remove_dir(state));
+    created.map_err(|error| {
+        Failure::denied(
+            format!("cannot create {}: {error}", state.display()),
+            "set TMPDIR to a folder in which the servers can keep their data",
+        )
+    })
 }
 
 /// Builds servers that others wrote. Returns the absolute path of their directory.

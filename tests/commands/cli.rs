@@ -88,6 +88,21 @@ fn invalid_values_get_an_error_and_a_hint() {
 }
 
 #[test]
+fn up_fails_if_servers_cannot_keep_their_data() {
+    for protocol in ["commit", "paxos", "kv", "agents", "chat --order total"] {
+        let mut command = chatroom(&format!("up 1 --protocol {protocol}"));
+        let output = command.env("TMPDIR", "/dev/null").output().unwrap();
+        let error = text(&output.stderr);
+        assert!(
+            error.starts_with("error: cannot create /dev/null/"),
+            "{error}"
+        );
+        assert!(error.contains("hint: set TMPDIR"), "{error}");
+        assert_eq!(output.status.code(), Some(1), "{protocol}");
+    }
+}
+
+#[test]
 fn parse_errors_name_the_argument() {
     for (arguments, said) in [
         (

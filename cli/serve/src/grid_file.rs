@@ -138,6 +138,8 @@ impl GridFile {
         })?;
         let table = table.get_ref();
 
+        // A misspelled key comes first, since it explains why a required one is missing.
+        let options = source.options(table, &TOP_KEYS)?;
         let name = table.get("name").ok_or_else(|| {
             source.error(
                 &(0..0),
@@ -201,7 +203,7 @@ impl GridFile {
         Ok(Self {
             path: source.path.to_owned(),
             name,
-            options: source.options(table, &TOP_KEYS)?.into(),
+            options: options.into(),
             servers: servers.into(),
             agents: agents?.into(),
             auto_creates_types,
@@ -755,6 +757,16 @@ mod tests {
                 "name = \"example\"",
                 "name = \"a b\"",
                 "grid.toml:6: name = \"a b\": expected 1 to 63 letters, digits, `-`, `_` and `.`, not beginning with `.`",
+            ),
+            (
+                "name = \"example\"",
+                "nmae = \"example\"",
+                "grid.toml:6: unknown key `nmae`: did you mean `name`?",
+            ),
+            (
+                "[[server]]\nid = 0",
+                "[[servers]]\nid = 0",
+                "grid.toml:13: unknown key `servers`: did you mean `server`?",
             ),
             (
                 "id = 1",
