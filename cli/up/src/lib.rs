@@ -2,7 +2,7 @@
 //! the user can inject faults into servers and links; it can run elsewhere; or it can be a past
 //! run, from recordings or the trace of a simulation.
 //!
-//! An *agent* is a named, replicated state machine, and a *bucket* is a hash partition of its keys.
+//! [`chatroom_agents`] defines the terms for agents, such as shards and buckets.
 //!
 //! One thread runs the relays between the servers, the connections to the servers, and the web
 //! server. The web UI gets a *frame*, a JSON object with the changes (see `history`), ten times a
