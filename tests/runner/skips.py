@@ -31,6 +31,8 @@ ALLOWED = [
     Allowed("needs schemathesis", except_in="openapi"),
     # The same suites run on old and new interpreters, and the newest runs every test.
     Allowed("needs Python 3"),
+    # The release tier also tests with pydantic 2.0, which lacks some features. The gate has the newest.
+    Allowed("needs a later pydantic", except_in="tests"),
     # Another test runs these in a network namespace, and fails if they skip there.
     Allowed("run by Ports"),
     # Toolchains and targets come from no package registry, so a machine that only has mirrors can't get them.

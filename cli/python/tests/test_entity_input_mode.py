@@ -387,7 +387,7 @@ class InputMode(unittest.TestCase):
                 self.keeper.put()
                 self.assert_comes_back(value)
 
-    @unittest.skipIf(VERSION < (2, 8), "earlier versions lack some of these")
+    @unittest.skipIf(VERSION < (2, 8), "needs a later pydantic")
     def test_annotations_that_pydantic_resolves_itself_come_back(self) -> None:
         class Chain(BaseModel):
             card: Card
@@ -418,7 +418,9 @@ class InputMode(unittest.TestCase):
                 self.keeper.put()
                 self.assert_comes_back(value)
 
-    @unittest.skipUnless(hasattr(pydantic.PrivateAttr(), "default_factory_takes_validated_data"), "a later feature")
+    @unittest.skipUnless(
+        hasattr(pydantic.PrivateAttr(), "default_factory_takes_validated_data"), "needs a later pydantic"
+    )
     def test_the_default_of_a_private_attribute_may_take_the_fields(self) -> None:
         class Page(BaseModel):
             text: str
