@@ -104,6 +104,8 @@ pub struct Judge {
     settled: Instant,
     /// How long a reply may take after `settled`.
     bound: Duration,
+    /// What lasting slowness of links and disks adds to every deadline.
+    slow: Duration,
     /// All histories so far. The last is the current one.
     histories: Vec<History>,
     empty_history: History,
@@ -142,6 +144,7 @@ impl Judge {
                 + Duration::from_micros(LAST_COMMANDS)
                 + slow::allowance(plan),
             bound: PROGRESS_BOUND + slow::allowance(plan),
+            slow: slow::allowance(plan),
             histories: vec![History::new(plan)],
             empty_history: History::new(plan),
             ids: Ids::default(),
@@ -205,6 +208,15 @@ impl Judge {
         Ok(())
     }
 
+    /// Returns whether a request may have timed out in the election that follows a leader's removal.
+    /// Removals take effect one at a time, so over slow links or disks they can outlast the recovery.
+    fn is_replacing_leader(&self, exchange: &Exchange<'_>) -> bool {
+        let is_recent = |removal: Instant| exchange.sent < removal + self.slow;
+        self.slow > Duration::ZERO
+            && Unanswered::of_reply(exchange.reply).is_some_and(|why| why != Unanswered::Missed)
+            && self.availability.last_removal().is_some_and(is_recent)
+    }
+
     /// Checks an error in reply to an operation that was sent after the group had settled.
     fn check_late_error(&mut self, client: Client, exchange: &Exchange<'_>) -> Result<(), Finding> {
         let reply = exchange.reply;
@@ -216,6 +228,9 @@ impl Judge {
         } else if !self.is_healthy() {
             self.sometimes
                 .hit("exempt: an error, and no majority is certain");
+        } else if self.is_replacing_leader(exchange) {
+            self.sometimes
+                .hit("exempt: no quorum soon after a removal, over slow links or disks");
         } else {
             let why = format!("client {client} got {reply:?} although a majority is up");
             return Err(Finding::new(PROGRESS, why));
