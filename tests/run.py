@@ -23,10 +23,12 @@ import time
 from runner import report, skips
 from runner.cargo import ROOT, Build, test_targets
 from runner.execution import execute, interruptible
-from runner.suites import Tier, choose, find_suites
+from runner.suites import SLOW_TESTS, Tier, choose, find_suites
 
 # A suite that takes this many seconds hangs. The slowest needs a few minutes on a busy machine.
 TIME_LIMIT = 1200
+# The same with the slow tests. Two of the simulator's suites then need over ten minutes of CPU time each.
+SLOW_TIME_LIMIT = 3600
 
 
 def processor_time() -> float:
@@ -45,8 +47,9 @@ def parse_options() -> argparse.Namespace:
     tiers.add_argument("--long", dest="tier", action="store_const", const=Tier.LONG,
                        help="run only the slow Rust tests, which are marked #[ignore]")
     parser.set_defaults(tier=Tier.DEFAULT)
-    parser.add_argument("--time-limit", metavar="SECONDS", type=float, default=TIME_LIMIT,
-                        help="how long each suite may take (default: %(default)s)")
+    parser.add_argument("--time-limit", metavar="SECONDS", type=float,
+                        help=f"how long each suite may take (default: {TIME_LIMIT}, or {SLOW_TIME_LIMIT} with the "
+                             "slow tests)")
     parser.add_argument("-v", "--verbose", action="store_true", help="name the suites and tests that did not run")
     parser.add_argument("words", metavar="WORD", nargs="*",
                         help="run the suites whose names contain one of these, even if they need --all otherwise")
@@ -78,7 +81,10 @@ def main() -> int:
     begin = time.monotonic()
     outcomes = []
     jobs = [suite.job(build, options.tier) for suite in chosen]
-    for outcome in execute(jobs, at_once=2 * (os.cpu_count() or 1), time_limit=options.time_limit):
+    time_limit = options.time_limit
+    if time_limit is None:
+        time_limit = SLOW_TIME_LIMIT if options.tier in SLOW_TESTS else TIME_LIMIT
+    for outcome in execute(jobs, at_once=2 * (os.cpu_count() or 1), time_limit=time_limit):
         outcomes.append(skips.enforce(outcome))
         report.show(outcomes[-1])
 
