@@ -45,7 +45,7 @@ pub const BACKOFF_RETURNING_PEER: Duration = Duration::from_millis(900);
 /// plus this time, the server concludes that its process was suspended (stopped, or not scheduled).
 pub const WAKEUP_SLACK: Duration = Duration::from_millis(50);
 /// How long broadcasting clients wait for a lagging peer that reads nothing. For a peer that lags
-/// by three quarters of [`Limits::lag`], [`PROGRESS_TIMEOUT`] applies as well.
+/// by three quarters of [`Limits::lag`], they may wait longer: up to [`PROGRESS_TIMEOUT`].
 pub const STALL: Duration = Duration::from_millis(50);
 /// How long broadcasting clients wait for a peer to read another [`PROGRESS_STEP`] bytes, once the
 /// peer lags by three quarters of [`Limits::lag`].

@@ -56,8 +56,8 @@ pub fn simulate(executable: impl AsRef<Path>, seeds: u64) {
 /// - An `at_rest` invariant that fails after it has read `world.memory` is *set aside*: the summary
 ///   shows a warning instead of a violation. Keep such checks in separate invariants.
 /// - `world.calls` omits calls that the entity's `Call` enum can't deserialize. If such a call
-///   succeeded on the other version, an invariant that has read that type's calls is set aside in
-///   the same way.
+///   succeeded on the other version, an invariant that has read that type's calls is also set
+///   aside, with a warning.
 ///
 /// A rehearsal deserializes every stored state, but a `LazyMap` item only when a handler or an
 /// invariant asks for it. If a map's value type has changed, add an invariant that iterates over
