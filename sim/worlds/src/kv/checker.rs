@@ -214,7 +214,7 @@ impl Judge {
         let is_recent = |removal: Instant| exchange.sent < removal + self.slow;
         self.slow > Duration::ZERO
             && Unanswered::of_reply(exchange.reply).is_some_and(|why| why != Unanswered::Missed)
-            && self.availability.last_removal().is_some_and(is_recent)
+            && self.availability.leader_removed_at().is_some_and(is_recent)
     }
 
     /// Checks an error in reply to an operation that was sent after the group had settled.
@@ -230,7 +230,7 @@ impl Judge {
                 .hit("exempt: an error, and no majority is certain");
         } else if self.is_replacing_leader(exchange) {
             self.sometimes
-                .hit("exempt: no quorum soon after a removal, over slow links or disks");
+                .hit("exempt: no quorum after the leader's removal, over slow links or disks");
         } else {
             let why = format!("client {client} got {reply:?} although a majority is up");
             return Err(Finding::new(PROGRESS, why));

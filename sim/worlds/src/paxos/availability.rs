@@ -61,8 +61,10 @@ pub(crate) struct Availability {
     members: Option<(u64, Members)>,
     /// Whether any member was ever removed.
     members_removed: bool,
-    /// When the number of members last shrank.
-    last_removal: Option<Instant>,
+    /// The winner of the latest election, until it is removed from the members.
+    leader: Option<Host>,
+    /// When a leader was last removed.
+    leader_removed_at: Option<Instant>,
     /// For each host that has lost a disk: the number, counted from 1, of its last incarnation
     /// before the latest loss. A disk's id is that number for the first incarnation that used it,
     /// so only a disk with a higher id still exists.
@@ -92,7 +94,8 @@ impl Availability {
             late: false,
             members: None,
             members_removed: false,
-            last_removal: None,
+            leader: None,
+            leader_removed_at: None,
             lost: BTreeMap::new(),
             started: BTreeMap::new(),
             losses: 0,
@@ -174,13 +177,23 @@ impl Availability {
         {
             self.decided = true;
         } else if let Event::Emitted {
+            who,
+            event: NodeEvent::Protocol(PaxosEvent::Leading { .. }),
+            ..
+        } = event
+        {
+            self.leader = Some(who.host);
+        } else if let Event::Emitted {
             event: NodeEvent::Protocol(PaxosEvent::Members { since, members }),
             ..
         } = event
             && self.members.as_ref().is_none_or(|(last, _)| since > last)
         {
-            if members.ids().count() < self.member_count() {
-                self.last_removal = Some(now);
+            if let Some(leader) = self.leader
+                && members.ids().all(|id| id != u32::from(leader.0))
+            {
+                self.leader = None;
+                self.leader_removed_at = Some(now);
             }
             self.members_removed |= members.ids().count() < self.hosts;
             self.members = Some((*since, (**members).clone()));
@@ -204,24 +217,21 @@ impl Availability {
     /// server started or exited late. After one loss of state, or after removals of members, all
     /// servers must be up. After both, or several losses, this is false.
     pub(crate) fn has_majority(&self) -> bool {
+        let count = match &self.members {
+            None => self.hosts,
+            Some((_, members)) => members.ids().count(),
+        };
         // A decision may be lost for good with the servers that made it.
         let is_whole = match (self.losses, self.members_removed) {
             (0, false) => true,
             (0, true) | (1, false) => self.up.len() == self.hosts,
             _ => false,
         };
-        !self.late && is_whole && self.voters() > self.member_count() / 2
+        !self.late && is_whole && self.voters() > count / 2
     }
 
-    fn member_count(&self) -> usize {
-        match &self.members {
-            None => self.hosts,
-            Some((_, members)) => members.ids().count(),
-        }
-    }
-
-    pub(crate) const fn last_removal(&self) -> Option<Instant> {
-        self.last_removal
+    pub(crate) const fn leader_removed_at(&self) -> Option<Instant> {
+        self.leader_removed_at
     }
 
     /// Returns how many servers are up and have a vote.
