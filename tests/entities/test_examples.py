@@ -92,6 +92,9 @@ class Examples(unittest.TestCase):
             self.assertEqual(self.entity(app, "find", "Order", *words), [[key] for key in keys])
         self.assertRegex(app.chatroom("entity", "find", "Order", "item=lamp").stderr, "item.*owner")
         self.assertIn("expected a field", app.chatroom("entity", "find", "Order", "=5").stderr)
+        for condition, warns in ("owner==ann", True), ("owner=>ann", True), ("owner>=ann", False):
+            done = app.chatroom("entity", "find", "Order", condition)
+            self.assertEqual((done.returncode, "the operators are" in done.stderr), (0, warns), condition)
 
     def test_they_pass_their_simulations_without_any_warning(self):
         files = [tests.with_name(tests.name.removeprefix("test_")) for tests in sorted(EXAMPLES.glob("*/test_*.py"))]

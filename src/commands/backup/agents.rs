@@ -8,6 +8,7 @@ use super::{ATTEMPTS, Backup, Progress, Restore, count, unexpected};
 use crate::commands::client_options::{ClientOptions, failure};
 use crate::people::escape::escape_untrusted;
 use chatroom_agents::backup::{Manifest, import};
+use chatroom_agents::reasons::ALREADY_RESTORED;
 use chatroom_cli::failure::Failure;
 use chatroom_client::{Config, Error, ErrorCode, Frames};
 use chatroom_paxos::{KeyValue, StateMachine};
@@ -267,6 +268,11 @@ const RESTORE_HINT: &str = "a restore needs empty agents like those in the backu
 /// Explains why a restore has failed. A refusal lists the backup's entity types, since neither the
 /// grid's file nor the present code needs to have them all.
 fn restore_failure(why: Interruption, manifest: &Manifest) -> Failure {
+    if matches!(&why, Interruption::Server(error) if error.message.ends_with(ALREADY_RESTORED)) {
+        return why.into_failure(
+            "nothing is left to do, unless you want to discard an agent's later changes with --agent NAME --force",
+        );
+    }
     let types = manifest
         .agents
         .iter()

@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 const MAGIC: &str = "chatroom-backup ";
 const AGENTS: &[u8] = b"chatroom-backup 3 agents\n";
 const DAMAGED: &str = "is damaged or cut short: its checksum is wrong";
-const HINT: &str = "name a file as `chatroom backup` wrote it";
+const HINT: &str = "use an unmodified file written by `chatroom backup`";
 /// A backup is synced after this many bytes. One sync of gigabytes would stall a server that
 /// shares the disk.
 const SYNC_INTERVAL: usize = 16 << 20;

@@ -4,6 +4,7 @@ use super::{Stop, print};
 use crate::commands::client_options::ClientOptions;
 use chatroom_client::entities::{Code, Comparison, Entities, Error, Find};
 use chatroom_manifest::Kind;
+use chatroom_serve::output::print_error;
 use clap::Args;
 use serde_json::Value;
 
@@ -64,6 +65,17 @@ fn condition(text: &str) -> Result<Condition, &'static str> {
 }
 
 impl Condition {
+    /// Warns of `==`, `=>` and the like. They are not errors, since a value may begin that way.
+    fn warn_of_unknown_operator(&self) {
+        let Self { field, value, .. } = self;
+        if value.starts_with(['<', '>', '=']) {
+            let warning = format!(
+                "warning: comparing {field:?} with {value:?}: the operators are =, <, <=, > and >=\n"
+            );
+            print_error(warning.as_bytes());
+        }
+    }
+
     /// Returns the JSON of the value, which is read by its field's kind as in the gateway.
     ///
     /// Command lines may also spell a value as JSON, and states may have values that the code no longer
@@ -109,6 +121,7 @@ impl Search {
         let descriptions = client.indexes(&self.entity_type)?.unwrap_or_default();
         let mut find = Find::new();
         for condition in &self.conditions {
+            condition.warn_of_unknown_operator();
             let field = &condition.field;
             // Shards differ during a deploy, and the latest version comes last.
             let description = descriptions.iter().rfind(|each| each.field == *field);
