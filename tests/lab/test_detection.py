@@ -10,7 +10,7 @@ BUGS = ("ballot_reused_after_restart", "answers_to_an_earlier_life", "promise_st
         "accepts_counted_across_ballots")
 
 
-@unittest.skipIf(sys.version_info < (3, 8), "the solutions need Python 3.8")
+@unittest.skipIf(sys.version_info < (3, 8), "each solution needs Python 3.8")
 class Detection(unittest.TestCase):
     def test_ten_seeds_find_each_bug_and_pass_the_solution(self):
         table = subprocess.check_output([sys.executable, os.path.join(LAB, "detection.py"), "--seeds=10"]
