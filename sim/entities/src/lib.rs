@@ -48,6 +48,7 @@ pub use servers::EntityServers;
 #[cfg(unix)]
 #[doc(hidden)]
 pub use user::PrivateFiles;
+#[cfg(unix)]
 pub use user::{
     Acceptance, ApplicationTest, Backup, Counterexample, Coverage, Finding, Limit, Summary, Totals,
 };
