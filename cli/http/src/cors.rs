@@ -52,7 +52,9 @@ impl Origins {
         );
         response::set(&mut response, header::ACCESS_CONTROL_MAX_AGE, "600");
         // Only the hook knows which headers it reads.
-        if let Some(names) = head.headers.get(header::ACCESS_CONTROL_REQUEST_HEADERS) {
+        if let Some(names) = head.headers.get(header::ACCESS_CONTROL_REQUEST_HEADERS)
+            && names.as_bytes().is_ascii()
+        {
             response
                 .headers_mut()
                 .insert(header::ACCESS_CONTROL_ALLOW_HEADERS, names.clone());
