@@ -177,9 +177,11 @@ class Page(PageTest):
         select = "document.querySelector('#links-of tr:nth-child(2) td:nth-child(3) select')"
         self.browser.run(select + ".value = '300'; " + select + ".dispatchEvent(new Event('change'))")
         self.wait("document.getElementById('events').textContent.includes('2 → 0 delayed by 300 ms')", "it is slow")
+        # A busy machine can miss the moment when only four logs have the text, but cannot shorten the delay.
+        self.browser.run("addEventListener('click', () => { window.sentAt = performance.now(); }, true)")
         self.say("slowly")
-        self.wait(self.count_logs("slowly") + " === 4", "all but server 0 have it")
-        self.wait(self.count_logs("slowly") + " === 5", "server 0 has it later")
+        elapsed = self.wait(self.count_logs("slowly") + " === 5 && performance.now() - sentAt", "all logs have it")
+        self.assertGreaterEqual(elapsed, 300)
         self.browser.click("#heal")
         self.wait(select + ".value === '0'", "it is quick again")
 
