@@ -82,7 +82,7 @@ class Backups(unittest.TestCase):
         self.assertEqual(new.ask(0, "get k0"), "none")
         self.expect(new, 0, "restored 1 agent", "restore", "--agent", "store", file)
         self.assertEqual(new.ask(0, "get k29"), f"value {29:040000}")
-        self.expect(new, 1, "restored here, completely\nhint: nothing is left to do",
+        self.expect(new, 1, "already been restored here, completely\nhint: nothing is left to do",
                     "restore", "--agent", "store", file)
 
     def test_a_restore_succeeds_although_its_last_reply_is_lost(self) -> None:
