@@ -3,14 +3,32 @@
 
 use chatroom_kit::{repeat_if_stalled, strict};
 use chatroom_soak::{Runtimes, Settings, run, store};
+use std::env;
 use std::path::PathBuf;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+
+/// Waits until no other soak test runs.
+///
+/// `chatroom up` lowers the priority of its servers. On a busy machine, the clients of another soak
+/// would starve them, which `repeat_if_stalled` cannot notice at its normal priority.
+fn run_alone() -> MutexGuard<'static, ()> {
+    static RUNNING: Mutex<()> = Mutex::new(());
+    RUNNING.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Returns the program that `CHATROOM_TEST_BINARY` names, or else this build's.
+fn binary() -> PathBuf {
+    env::var_os("CHATROOM_TEST_BINARY")
+        .map_or_else(|| env!("CARGO_BIN_EXE_chatroom").into(), PathBuf::from)
+}
 
 #[test]
 fn short_soak_finds_no_violation() {
+    let _guard = run_alone();
     repeat_if_stalled(|| {
         let report = run(&Settings {
-            binary: PathBuf::from(env!("CARGO_BIN_EXE_chatroom")),
+            binary: binary(),
             servers: 4,
             time: Duration::from_secs(10),
             checkpoint: Duration::from_secs(4),
@@ -35,6 +53,7 @@ fn short_soak_finds_no_violation() {
 
 #[test]
 fn store_is_linearizable_under_faults() {
+    let _guard = run_alone();
     for runtime in ["std", "smol"] {
         // A busy machine needs several runs for this many.
         let mut answered = 0;
@@ -47,7 +66,7 @@ fn store_is_linearizable_under_faults() {
 /// Returns the number of operations that were answered.
 fn soak_store(runtime: &str) -> u64 {
     let report = store::run(&store::Settings {
-        binary: PathBuf::from(env!("CARGO_BIN_EXE_chatroom")),
+        binary: binary(),
         servers: 3,
         runtime: runtime.into(),
         clients: 5,
@@ -72,10 +91,11 @@ fn soak_store(runtime: &str) -> u64 {
 
 #[test]
 fn agents_do_what_their_code_says_under_faults_and_changes() {
+    let _guard = run_alone();
     repeat_if_stalled(|| {
         for runtime in ["std", "smol"] {
             let report = store::run_agents(&store::Settings {
-                binary: PathBuf::from(env!("CARGO_BIN_EXE_chatroom")),
+                binary: binary(),
                 servers: 4,
                 runtime: runtime.into(),
                 clients: 4,
