@@ -16,7 +16,8 @@ pub const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), "+budget");
 
 /// The numbers of earlier releases, each with the version of its agents' messages. A recording
 /// contains both. Three releases share the first number, and their suffixes differ.
-pub(crate) const RELEASES: &[(&str, u32)] = &[("0.1.0", 2), ("0.1.1", 3), ("0.1.2", 4)];
+pub(crate) const RELEASES: &[(&str, u32)] =
+    &[("0.1.0", 2), ("0.1.1", 3), ("0.1.2", 4), ("0.1.3", 5)];
 
 /// The version suffix of the second 0.1.0 release, whose servers announced their limits, but had no
 /// memory budget for clients and no connection slots for operators.

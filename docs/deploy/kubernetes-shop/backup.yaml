@@ -26,7 +26,7 @@ spec:
             seccompProfile: {type: RuntimeDefault}
           containers:
             - name: backup
-              image: chatroom-shop:0.1.3
+              image: chatroom-shop:0.1.4
               command: [back-up]
               env:
                 - {name: CHATROOM_TLS_CA, value: /admin/chatroom-ca.pem}
