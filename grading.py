@@ -6,13 +6,15 @@ Runs under Python 2.7 and under Python 3 from 3.8, with the standard library onl
 import os
 import sys
 
-sys.path.insert(1, os.path.join(os.path.dirname(os.path.realpath(__file__)), "lab"))
+# Only the package is imported from the path. Its modules must not hide those of a program that imports this file.
+sys.path.insert(0, os.path.join(os.path.dirname(os.path.realpath(__file__)), "lab"))
+import chatroom_lab  # noqa: F401
 
-import entry_points
-import installed
-import texts
-from grader_main import main
-from master_signals import as_init
+sys.path.pop(0)
+
+from chatroom_lab import entry_points, installed, texts
+from chatroom_lab.grader_main import main
+from chatroom_lab.master_signals import as_init
 
 if __name__ == "__main__":
     as_init()

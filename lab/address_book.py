@@ -5,7 +5,7 @@ a peer at that peer's entry, which may be a proxy.
 """
 MYPY = False
 if MYPY:
-    from port_pool import PortPool
+    from chatroom_lab.port_pool import PortPool
 
 VARIABLE = "LAB_ADDRESSES"
 MOST_ENTRIES = 1024     # the size of the largest grid; Linux limits the length of a variable
@@ -31,7 +31,7 @@ class AddressBook(object):
 
     def assigned(self, *purpose):   # type: (object) -> int
         if purpose not in self.ports:
-            import port_pool  # it needs ctypes, which a plain run does not
+            from chatroom_lab import port_pool  # it needs ctypes, which a plain run does not
             self.pool = self.pool or port_pool.PortPool()
             self.ports[purpose] = self.pool.take()
         return self.ports[purpose]

@@ -8,11 +8,11 @@ from __future__ import print_function
 
 import re
 
-from master_base import Master
-from master_commands import FAULTS, FAULT_COMMANDS, Command, number
-from master_constants import BLANKS, DISOBEYED, REPLY_LIMIT
-from master_errors import LabError, TimedOut, names
-from master_waits import now, poll
+from chatroom_lab.master_base import Master
+from chatroom_lab.master_commands import FAULTS, FAULT_COMMANDS, Command, number
+from chatroom_lab.master_constants import BLANKS, DISOBEYED, REPLY_LIMIT
+from chatroom_lab.master_errors import LabError, TimedOut, names
+from chatroom_lab.master_waits import now, poll
 
 PAUSE = 2.0         # how long servers that others wrote have after each command, as in the course
 DIE_LIMIT = 2.0     # how long a replica may take to crash

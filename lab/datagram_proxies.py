@@ -8,14 +8,13 @@ import errno
 import select
 import socket
 
-import datagrams
-import namespaces
-from packet_filter import PACKET_BYTES
-from socket_table import UDP
+from chatroom_lab import datagrams, namespaces
+from chatroom_lab.packet_filter import PACKET_BYTES
+from chatroom_lab.socket_table import UDP
 
 MYPY = False
 if MYPY:
-    from proxies import SharedNode
+    from chatroom_lab.proxies import SharedNode
 
 # A socket of a server.
 Endpoint = collections.namedtuple("Endpoint", "pid address")

@@ -7,9 +7,7 @@ import errno
 import socket
 import struct
 
-import mirrors
-import namespaces
-import packet_filter
+from chatroom_lab import mirrors, namespaces, packet_filter
 
 QUEUE_BYTES = 4 << 20   # at most this much waits in a tap, or net.core.rmem_max; further datagrams are lost
 BATCH = 256     # datagrams that are read from one tap before others have their turn

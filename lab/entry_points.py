@@ -9,7 +9,7 @@ import types
 
 def export(namespace, module_names):    # type: (dict[str, object], list[str]) -> None
     """Adds the modules' names to an entry point's globals, and forwards later assignments to the modules."""
-    parts = [importlib.import_module(name) for name in module_names]
+    parts = [importlib.import_module("chatroom_lab." + name) for name in module_names]
     for part in parts:
         namespace.update((name, value) for name, value in vars(part).items() if not name.startswith("_"))
     original = sys.modules.get(str(namespace["__name__"]))

@@ -6,7 +6,7 @@ import ast
 import json
 from collections import Counter
 
-from texts import lines, shown, shown_pair
+from chatroom_lab.texts import lines, shown, shown_pair
 
 FORM = "{'count': 2, 'mandatory': 'A,B', 'optional': 'C'}"
 

@@ -15,16 +15,13 @@ import signal
 import socket
 import time
 
-import file_tripwire
-import journal
-import process_tree
-import socket_table
-from links import obstacle
-from master_connection import dial
-from master_constants import HERE
-from master_errors import LabError, TimedOut, names
-from master_waits import now, poll, ready
-from socket_table import TCP
+from chatroom_lab import file_tripwire, journal, process_tree, socket_table
+from chatroom_lab.links import obstacle
+from chatroom_lab.master_connection import dial
+from chatroom_lab.master_constants import HERE
+from chatroom_lab.master_errors import LabError, TimedOut, names
+from chatroom_lab.master_waits import now, poll, ready
+from chatroom_lab.socket_table import TCP
 
 SILENCE_LIMIT = 2.0     # one second to notice silence, and one for a busy machine
 ANSWER_LIMIT = 0.5      # every question has at least this long for its answer

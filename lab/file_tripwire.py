@@ -16,7 +16,7 @@ import re
 import signal
 import sys
 
-import process_tree
+from chatroom_lab import process_tree
 
 IS_SUPPORTED = sys.platform.startswith("linux") and process_tree.has_proc()
 MAX_ENTRIES = 20000     # files and folders that are searched, the shallowest first

@@ -7,24 +7,23 @@ import sys
 import tempfile
 import threading
 
-import pacing
-import replay_command
-from checks import FAULTS, header
-from checks.generators import generate
-from checks.shrink import REPEATS, SHORT, Shrinker
-from grader_addresses import Addresses
-from grader_case import Case
-from grader_output import make_folder, print_text
-from master_constants import HERE
-from master_waits import now
-from replay_command import argument
-from texts import shown
+from chatroom_lab import pacing, replay_command
+from chatroom_lab.checks import FAULTS, header
+from chatroom_lab.checks.generators import generate
+from chatroom_lab.checks.shrink import REPEATS, SHORT, Shrinker
+from chatroom_lab.grader_addresses import Addresses
+from chatroom_lab.grader_case import Case
+from chatroom_lab.grader_output import make_folder, print_text
+from chatroom_lab.master_constants import HERE
+from chatroom_lab.master_waits import now
+from chatroom_lab.replay_command import argument
+from chatroom_lab.texts import shown
 
 MYPY = False
 if MYPY:
     from argparse import Namespace
 
-    from checks.shrink import Candidate
+    from chatroom_lab.checks.shrink import Candidate
 
 FOLDER = "generated"
 WIDTH = 20          # candidates that run at once
@@ -48,12 +47,12 @@ def succeeds(statement):    # type: (str) -> bool
 
 
 def has_networks():     # type: () -> bool
-    return succeeds("import namespaces; namespaces.check_networks()")
+    return succeeds("from chatroom_lab import namespaces; namespaces.check_networks()")
 
 
 def possible_faults(options):   # type: (Namespace) -> list[str]
     """Returns the kinds that a master can apply here. shared_machine.py decides that for each submission."""
-    if options.submission or succeeds("import socket_table; socket_table.check_support()"):
+    if options.submission or succeeds("from chatroom_lab import socket_table; socket_table.check_support()"):
         return list(FAULTS)
     print_text("grading.py: without the sock_diag of Linux no link can be cut or held, so the scripts are those of"
                " --faults %s" % ",".join(OTHER_FAULTS), 2)

@@ -9,19 +9,13 @@ import subprocess
 import tempfile
 import time
 
-import checks
-import installed
-import journal
-import labs
-import texts
-import timeline
-import timeline_excerpt
-from expected_logs import ExpectedLogs
-from grader_addresses import SPAWNING
-from master_constants import DISOBEYED, HERE, PY2
-from master_waits import now
-from texts import shown, shown_pair
-from wrong_replies import violates_safety
+from chatroom_lab import checks, installed, journal, labs, texts, timeline, timeline_excerpt
+from chatroom_lab.expected_logs import ExpectedLogs
+from chatroom_lab.grader_addresses import SPAWNING
+from chatroom_lab.master_constants import DISOBEYED, HERE, PY2
+from chatroom_lab.master_waits import now
+from chatroom_lab.texts import shown, shown_pair
+from chatroom_lab.wrong_replies import violates_safety
 
 # How master.py begins a line that reports an error. The next line has a hint.
 ERROR_PREFIXES = (b"Invalid command: ", b"Invalid pid: ", b"Invalid port: ", b"Invalid count: ", b"Invalid Response: ",

@@ -3,7 +3,7 @@ import signal
 import sys
 import threading
 
-from master_signals import ENDING
+from chatroom_lab.master_signals import ENDING
 
 RECEIVED = []   # the signal that ends the run
 

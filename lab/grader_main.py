@@ -3,14 +3,13 @@ import os
 import subprocess
 import sys
 
-import capacity
-import texts
-from grader_case import Case
-from grader_jobs import catch_signals
-from grader_options import arguments
-from grader_output import REPLAYS, kept_folder, print_text, run_folder, say_where, show_faults
-from grader_selection import all_cases, collect, within_handout
-from master_constants import HERE
+from chatroom_lab import capacity, texts
+from chatroom_lab.grader_case import Case
+from chatroom_lab.grader_jobs import catch_signals
+from chatroom_lab.grader_options import arguments
+from chatroom_lab.grader_output import REPLAYS, kept_folder, print_text, run_folder, say_where, show_faults
+from chatroom_lab.grader_selection import all_cases, collect, within_handout
+from chatroom_lab.master_constants import HERE
 
 
 def grade(names, kept, options):
@@ -26,7 +25,7 @@ def grade(names, kept, options):
         if case.note and not case.faults:
             print_text(u"%s: %s" % (case.label, case.note), 2)
 
-    import runner
+    from chatroom_lab import runner
     runner.run_cases(cases, options, done)
     wrong = [case.name for case in cases if case.faults]
     for name in names:
@@ -64,10 +63,10 @@ def main(argv):
         if subprocess.call([build], stdout=sys.stderr) != 0:
             sys.exit("grading.py: ./build failed: see its output above")
     if options.browser:
-        import replay_sandbox
+        from chatroom_lab import replay_sandbox
         replay_sandbox.open_page(options, argv)
     if options.seeds:
-        import generated
+        from chatroom_lab import generated
         kept = kept_folder(options.output)
         names = collect(options, generated.write_scripts(kept, options))
     else:
@@ -77,5 +76,5 @@ def main(argv):
     if not options.submission:
         return grade(names, kept, options)
     names, options.without_points = (names, []) if options.all_cases else within_handout(options, names)
-    import submissions
+    from chatroom_lab import submissions
     return submissions.mark(names, kept, options)

@@ -4,11 +4,10 @@ import os
 import re
 import sys
 
-import checks
-import installed
-from grader_output import KEPT
-from master_constants import HERE
-from master_options import seconds
+from chatroom_lab import checks, installed
+from chatroom_lab.grader_output import KEPT
+from chatroom_lab.master_constants import HERE
+from chatroom_lab.master_options import seconds
 
 MOST_SEEDS = 100000
 

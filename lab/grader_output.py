@@ -4,9 +4,8 @@ import fcntl
 import os
 import sys
 
-import installed
-import texts
-from master_constants import HERE
+from chatroom_lab import installed, texts
+from chatroom_lab.master_constants import HERE
 
 KEPT = os.path.join(HERE, "test_output")
 REPLAYS = "replay"      # the folder in it for a single script, which must not replace the verdicts of a marking

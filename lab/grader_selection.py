@@ -2,9 +2,8 @@
 import os
 import sys
 
-import handout
-import texts
-from grader_output import print_text
+from chatroom_lab import handout, texts
+from chatroom_lab.grader_output import print_text
 
 
 def all_cases(folder):

@@ -2,15 +2,15 @@
 import collections
 import re
 
-import checks
-from checks import exercises
-from checks.exercises import BUILDS, STARTS, WITHOUT_FAULTS
-from checks.model import CONFORMANCE
+from chatroom_lab import checks
+from chatroom_lab.checks import exercises
+from chatroom_lab.checks.exercises import BUILDS, STARTS, WITHOUT_FAULTS
+from chatroom_lab.checks.model import CONFORMANCE
 
 MYPY = False
 if MYPY:
-    from grader_case import Case  # noqa: F401
-    from submissions import Result, SubmissionCase  # noqa: F401
+    from chatroom_lab.grader_case import Case  # noqa: F401
+    from chatroom_lab.submissions import Result, SubmissionCase  # noqa: F401
 
 NOT_JUDGED, HELD, VIOLATED = VERDICTS = ("not judged", "held", "violated")    # a later one overrides an earlier one
 SHOWN_CASES = 3

@@ -10,8 +10,8 @@ import shutil
 import stat
 import sys
 
-from archives import ENDING, is_archive, is_inside, unpack
-from texts import HEAD_BYTES, file_name, is_script, label, utf8
+from chatroom_lab.archives import ENDING, is_archive, is_inside, unpack
+from chatroom_lab.texts import HEAD_BYTES, file_name, is_script, label, utf8
 
 MOST = 1 << 20          # bytes in a list of submissions or of points
 DEPTH = 8               # how many folders and archives may be around the programs

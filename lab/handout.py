@@ -6,7 +6,7 @@ import fnmatch
 import os
 import re
 
-import texts
+from chatroom_lab import texts
 
 
 def beyond_handout(folder):     # type: (str) -> dict[str, str]

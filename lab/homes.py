@@ -8,8 +8,8 @@ import os
 import shutil
 import tempfile
 
-from archives import is_inside
-from handed_in import special
+from chatroom_lab.archives import is_inside
+from chatroom_lab.handed_in import special
 
 MYPY = False
 if MYPY:

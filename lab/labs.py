@@ -12,15 +12,15 @@ import socket
 import stat
 import sys
 
-import checks
-from chain_lab import Chain
-from master_base import Master
-from master_commands import FAULT_COMMANDS, FAULTS, Command, number
-from master_constants import BLANKS, DISOBEYED, IDLE_PAUSE, OPTIONAL, RECV_BYTES
-from master_errors import Disconnected, LabError, TimedOut, names, still_runs
-from master_waits import now, poll, ready, retry_on_eintr
-from ovid_lab import Ovid, is_address
-from paxos_lab import Paxos
+from chatroom_lab import checks
+from chatroom_lab.chain_lab import Chain
+from chatroom_lab.master_base import Master
+from chatroom_lab.master_commands import FAULT_COMMANDS, FAULTS, Command, number
+from chatroom_lab.master_constants import BLANKS, DISOBEYED, IDLE_PAUSE, OPTIONAL, RECV_BYTES
+from chatroom_lab.master_errors import Disconnected, LabError, TimedOut, names, still_runs
+from chatroom_lab.master_waits import now, poll, ready, retry_on_eintr
+from chatroom_lab.ovid_lab import Ovid, is_address
+from chatroom_lab.paxos_lab import Paxos
 
 DIE_LIMIT = 2.0     # how long a server may take to end after a command told it to
 SETTLE = 2.0        # how long servers that others wrote have after a command, as in the courses,
@@ -347,7 +347,7 @@ def choose(options, script):
         print("warning: `# check: %s` checks nothing: expected one of %s" % (checked, ", ".join(checks.LABS)),
               file=sys.stderr)
     elif checked:
-        from checks.masters import MASTERS
+        from chatroom_lab.checks.masters import MASTERS
         return MASTERS[checked]
     elif checks.has_header_like(script):
         print("warning: this script is not checked: expected exactly `# check: LAB` as its first line", file=sys.stderr)

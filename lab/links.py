@@ -1,18 +1,13 @@
 """Chooses how a master gets between its servers, and checks that their traffic passes through it. Python 2.7 and 3."""
 import contextlib
 
-import address_book
-import journal
-import port_pool
-import proxies
-import relays
-import socket_table
-from socket_table import TCP, UDP
+from chatroom_lab import address_book, journal, port_pool, proxies, relays, socket_table
+from chatroom_lab.socket_table import TCP, UDP
 
 MYPY = False
 if MYPY:
-    from master_base import Master
-    from master_servers import ForeignServer
+    from chatroom_lab.master_base import Master
+    from chatroom_lab.master_servers import ForeignServer
 
 
 def make_relays(master):    # type: (Master) -> relays.BaseRelays

@@ -3,17 +3,16 @@ import os
 import shutil
 import sys
 
-import reports
-import weights
-from grader_output import make_folder
-from master_waits import now
+from chatroom_lab import reports, weights
+from chatroom_lab.grader_output import make_folder
+from chatroom_lab.master_waits import now
 
 MYPY = False
 if MYPY:
     from argparse import Namespace
     from typing import Callable
 
-    from submissions import Result, Submission
+    from chatroom_lab.submissions import Result, Submission
 
 REST = 20   # writing takes at most about a twentieth of the time, however large the class is
 

@@ -12,20 +12,15 @@ import signal
 import socket
 import subprocess
 
-import address_book
-import installed
-import journal
-import process_tree
-import texts
-import timeline
-from master_commands import COMMANDS, FAULTS, REQUESTS, number, parse
-from master_connection import Connection, kind_of
-from master_constants import (BLANKS, CONNECT_AFTER, CRASH_LIMIT, DELIVERY_LIMIT, END_LIMIT, HERE, MARK, OPTIONAL, PY2,
-                              REPLY_LIMIT, STDERR_LIMIT, STOPALL_LIMIT)
-from master_errors import AlreadyReported, Disconnected, LabError, TimedOut, exit_on_io_error, names
-from master_servers import ForeignServer, Process, Server, SharedNetwork, views, why_not_run
-from master_signals import Signalled
-from master_waits import now, pause, poll, retry_on_eintr, standard_error, write
+from chatroom_lab import address_book, installed, journal, process_tree, texts, timeline
+from chatroom_lab.master_commands import COMMANDS, FAULTS, REQUESTS, number, parse
+from chatroom_lab.master_connection import Connection, kind_of
+from chatroom_lab.master_constants import (BLANKS, CONNECT_AFTER, CRASH_LIMIT, DELIVERY_LIMIT, END_LIMIT, HERE, MARK,
+                                           OPTIONAL, PY2, REPLY_LIMIT, STDERR_LIMIT, STOPALL_LIMIT)
+from chatroom_lab.master_errors import AlreadyReported, Disconnected, LabError, TimedOut, exit_on_io_error, names
+from chatroom_lab.master_servers import ForeignServer, Process, Server, SharedNetwork, views, why_not_run
+from chatroom_lab.master_signals import Signalled
+from chatroom_lab.master_waits import now, pause, poll, retry_on_eintr, standard_error, write
 
 
 class Master(object):
@@ -79,7 +74,7 @@ class Master(object):
         self.timeline.note(None, b"\n".join(lines), timeline.ERROR)
         data = visible(2, b"\n".join(lines))
         if self.interactive and os.isatty(2):
-            import terminal
+            from chatroom_lab import terminal
             data = terminal.coloured(terminal.RED, data)
         try:
             write(self.errors, data + b"\n",
@@ -132,7 +127,7 @@ class Master(object):
             pause(self.journal.linger)
             self.signals.ignore()
             if self.relays and self.options.ports == address_book.PROBE:
-                import links
+                from chatroom_lab import links
                 links.record_probe(self)
             if self.relays and self.relays.failure and not self.journal.has_failure:
                 self.journal.record(journal.FAILURE, self.relays.failure)
@@ -176,7 +171,7 @@ class Master(object):
     def make_relays(self):
         """Puts the master between the servers, so that it can cut their links."""
         try:
-            import links
+            from chatroom_lab import links
             self.relays = links.make_relays(self)
         except (OSError, IOError) as error:
             if self.options.cuts is OPTIONAL:
@@ -188,7 +183,7 @@ class Master(object):
     def note_request(self, adds_server=False):
         for server in self.servers.values():
             if server.file_tripwire:
-                import faults
+                from chatroom_lab import faults
                 faults.arm_file_tripwire(self, server, not adds_server and self.running() == [server])
         if self.relays:
             with self.signals:
@@ -241,7 +236,7 @@ class Master(object):
             try:
                 self.signals.interruptible = True
                 if self.interactive:
-                    import terminal
+                    from chatroom_lab import terminal
                     if terminal.execute(self, line):
                         return True
                 command = self.parse(line)
@@ -250,12 +245,12 @@ class Master(object):
                 self.before(command)
                 self.timeline.step(self.at, line)
                 if self.relays:
-                    import faults
+                    from chatroom_lab import faults
                     faults.check_links(self)
                 if command.verb in REQUESTS:
                     self.note_request(adds_server=command.port is not None)
                 if command.verb.encode("ascii") in FAULTS:
-                    import faults
+                    from chatroom_lab import faults
                     getattr(faults, command.verb)(self, command)
                 else:
                     getattr(self, command.verb)(command)
@@ -291,7 +286,7 @@ class Master(object):
                 return "the character %s does not belong in a command" % odd
             except LabError:
                 pass
-        import terminal
+        from chatroom_lab import terminal
         meant = terminal.suggestion(line, self.commands)
         if meant and meant.split() != line.decode("utf-8", "replace").split():
             return "did you mean `%s`?" % meant
@@ -710,5 +705,5 @@ def visible(number, data):
 
 def labs_module():
     """Returns lab/labs.py, which imports this file."""
-    import labs
+    from chatroom_lab import labs
     return labs

@@ -2,8 +2,8 @@
 import collections
 import re
 
-from master_constants import BLANKS
-from master_errors import LabError
+from chatroom_lab.master_constants import BLANKS
+from chatroom_lab.master_errors import LabError
 
 # Every lab has these; faults.py implements them.
 FAULTS = (b"pause", b"resume", b"cut", b"heal", b"stranger", b"flood", b"kill", b"hold", b"release")

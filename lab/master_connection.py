@@ -9,11 +9,10 @@ import select
 import socket
 import struct
 
-import texts
-import timeline
-from master_constants import PY2, RECV_BYTES
-from master_errors import Disconnected
-from master_waits import now, ready, retry_on_eintr
+from chatroom_lab import texts, timeline
+from chatroom_lab.master_constants import PY2, RECV_BYTES
+from chatroom_lab.master_errors import Disconnected
+from chatroom_lab.master_waits import now, ready, retry_on_eintr
 
 
 class Lines(object):

@@ -3,7 +3,8 @@ import os
 import sys
 
 PY2 = sys.version_info[0] == 2
-HERE = os.path.dirname(os.path.dirname(os.path.realpath(__file__)))     # resolves symbolic links
+# The folder of master.py, even if its `lab` is a symbolic link to another folder.
+HERE = os.path.realpath(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 BINARY = os.path.join(HERE, "target", "release", "chatroom")
 SERVER_ONLY = os.path.join(HERE, "target", "lab", "chatroom")    # only a server, of ./build --lab
 

@@ -3,7 +3,7 @@ import errno
 import os
 import sys
 
-from master_constants import DISOBEYED
+from chatroom_lab.master_constants import DISOBEYED
 
 
 class LabError(Exception):

@@ -5,14 +5,14 @@ import os
 import subprocess
 import sys
 
-import texts
-from master_base import labs_module
-from master_connection import Lines
-from master_constants import BINARY, HERE, RECV_BYTES, SERVER_ONLY
-from master_errors import exit_on_io_error
-from master_options import arguments
-from master_signals import Signalled, Signals
-from master_waits import ready, retry_on_eintr
+from chatroom_lab import texts
+from chatroom_lab.master_base import labs_module
+from chatroom_lab.master_connection import Lines
+from chatroom_lab.master_constants import BINARY, HERE, RECV_BYTES, SERVER_ONLY
+from chatroom_lab.master_errors import exit_on_io_error
+from chatroom_lab.master_options import arguments
+from chatroom_lab.master_signals import Signalled, Signals
+from chatroom_lab.master_waits import ready, retry_on_eintr
 
 
 def script_lines(master, script, ahead=(b"", False)):
@@ -39,7 +39,7 @@ def script_lines(master, script, ahead=(b"", False)):
 
 def typed_lines(master):
     """Returns the lines of a user at a terminal."""
-    import terminal
+    from chatroom_lab import terminal
     return terminal.typed_lines(master)
 
 

@@ -3,10 +3,9 @@ import argparse
 import os
 import sys
 
-import address_book
-import installed
-from master_base import labs_module
-from master_constants import HERE, REPLY_LIMIT
+from chatroom_lab import address_book, installed
+from chatroom_lab.master_base import labs_module
+from chatroom_lab.master_constants import HERE, REPLY_LIMIT
 
 HELP = """\
 Commands, one per line on standard input; the end of the input means `exit`, and

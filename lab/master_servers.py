@@ -6,12 +6,11 @@ import signal
 import socket
 import subprocess
 
-import process_tree
-import texts
-from master_connection import Connection, Replies, kind_of
-from master_constants import DETACH_LIMIT, END_LIMIT, LINGER_LIMIT
-from master_errors import Disconnected, TimedOut
-from master_waits import now, poll, retry_on_eintr
+from chatroom_lab import process_tree, texts
+from chatroom_lab.master_connection import Connection, Replies, kind_of
+from chatroom_lab.master_constants import DETACH_LIMIT, END_LIMIT, LINGER_LIMIT
+from chatroom_lab.master_errors import Disconnected, TimedOut
+from chatroom_lab.master_waits import now, poll, retry_on_eintr
 
 
 class SharedNetwork(object):

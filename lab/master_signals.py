@@ -2,8 +2,8 @@
 import os
 import signal
 
-from master_constants import RAISE_AGAIN
-from master_waits import now, retry_on_eintr
+from chatroom_lab.master_constants import RAISE_AGAIN
+from chatroom_lab.master_waits import now, retry_on_eintr
 
 ENDING = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)
 

@@ -6,8 +6,8 @@ import select
 import stat
 import time
 
-from master_constants import FIRST_PAUSE, IDLE_PAUSE, LAST_PAUSE, LONG_WAIT, WRITE_BYTES
-from master_errors import TimedOut
+from chatroom_lab.master_constants import FIRST_PAUSE, IDLE_PAUSE, LAST_PAUSE, LONG_WAIT, WRITE_BYTES
+from chatroom_lab.master_errors import TimedOut
 
 now = getattr(time, "monotonic", time.time)
 

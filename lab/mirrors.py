@@ -7,10 +7,8 @@ import errno
 import os
 import socket
 
-import namespaces
-import packet_filter
-import socket_table
-from socket_table import TCP, UDP
+from chatroom_lab import namespaces, packet_filter, socket_table
+from chatroom_lab.socket_table import TCP, UDP
 
 BACKLOG = 1024      # connections that wait at a mirror; the kernel makes further ones try again
 IP_MINTTL, IPV6_MINHOPCOUNT = 21, 73    # from the system headers in.h and in6.h

@@ -3,8 +3,8 @@ import ctypes
 import os
 import re
 
-from namespaces import close_on_exec, system
-from texts import file_name, raw
+from chatroom_lab.namespaces import close_on_exec, system
+from chatroom_lab.texts import file_name, raw
 
 # From the system header sys/mount.h.
 READ_ONLY, REMOUNT, BIND, RECURSIVE, PRIVATE = 1, 32, 4096, 16384, 1 << 18

@@ -9,9 +9,9 @@ import os
 import shutil
 import stat
 
-from mounts import BIND, RECURSIVE, make_mount_point, mount, mount_table, pin, pin_writable, unpin
-from namespaces import LIBC
-from texts import raw
+from chatroom_lab.mounts import BIND, RECURSIVE, make_mount_point, mount, mount_table, pin, pin_writable, unpin
+from chatroom_lab.namespaces import LIBC
+from chatroom_lab.texts import raw
 
 STORE = "/tmp/.layers"
 SMALL_FILE = 64 << 10   # bytes; larger files in a folder around a mount are read-only

@@ -9,12 +9,12 @@ import os
 import re
 import socket
 
-from master_base import Master
-from master_commands import FAULTS, FAULT_COMMANDS, Command, number
-from master_connection import Connection
-from master_constants import BLANKS, HERE, REPLY_LIMIT
-from master_errors import Disconnected, LabError, TimedOut
-from master_waits import now
+from chatroom_lab.master_base import Master
+from chatroom_lab.master_commands import FAULTS, FAULT_COMMANDS, Command, number
+from chatroom_lab.master_connection import Connection
+from chatroom_lab.master_constants import BLANKS, HERE, REPLY_LIMIT
+from chatroom_lab.master_errors import Disconnected, LabError, TimedOut
+from chatroom_lab.master_waits import now
 
 COMMANDS = """\
   ID start PORT       start the box with the address ID, as in 127.0.0.1:5000, with master port PORT

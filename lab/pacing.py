@@ -7,15 +7,15 @@ import math
 import os
 import threading
 
-import capacity
-from cpu_times import ProcessTable
-from master_waits import now
-from starvation import WINDOW, Meter
+from chatroom_lab import capacity
+from chatroom_lab.cpu_times import ProcessTable
+from chatroom_lab.master_waits import now
+from chatroom_lab.starvation import WINDOW, Meter
 
 MYPY = False
 if MYPY:
-    from grader_addresses import Addresses
-    from grader_case import Case
+    from chatroom_lab.grader_addresses import Addresses
+    from chatroom_lab.grader_case import Case
 
 TICK = 0.1          # seconds between the beginnings of two runs, and between two looks at the clock
 SAMPLE_EVERY = 0.2          # seconds between two snapshots, at least

@@ -9,11 +9,11 @@ from __future__ import print_function
 import re
 import socket
 
-from master_base import Master
-from master_commands import FAULTS, FAULT_COMMANDS, Command, number
-from master_constants import CRASH_LIMIT, DISOBEYED
-from master_errors import Disconnected, LabError, TimedOut, still_runs
-from master_waits import now, pause, poll
+from chatroom_lab.master_base import Master
+from chatroom_lab.master_commands import FAULTS, FAULT_COMMANDS, Command, number
+from chatroom_lab.master_constants import CRASH_LIMIT, DISOBEYED
+from chatroom_lab.master_errors import Disconnected, LabError, TimedOut, still_runs
+from chatroom_lab.master_waits import now, pause, poll
 
 ACK_LIMIT = 2.0         # how long `waitForAck` waits before it sends the message again
 AGREE_LIMIT = 1.0       # servers must agree this long after the last decision,

@@ -7,8 +7,8 @@ import errno
 import random
 import socket
 
-import namespaces
-from socket_table import TCP, UDP
+from chatroom_lab import namespaces
+from chatroom_lab.socket_table import TCP, UDP
 
 BLOCK = 32
 # Scripts have their master ports below these, and the assignments leave the gap to servers with fixed ports.

@@ -6,18 +6,14 @@ server does, so a dead peer refuses connections.
 """
 import socket
 
-import mirrors
-import namespaces
-import relays
-import socket_table
-import tripwire
-from datagram_proxies import ProxyTap
-from socket_table import TCP, UDP
+from chatroom_lab import mirrors, namespaces, relays, socket_table, tripwire
+from chatroom_lab.datagram_proxies import ProxyTap
+from chatroom_lab.socket_table import TCP, UDP
 
 MYPY = False
 if MYPY:
-    from address_book import AddressBook
-    from datagrams import Datagram
+    from chatroom_lab.address_book import AddressBook
+    from chatroom_lab.datagrams import Datagram
 
 
 class SharedNode(mirrors.Node):

@@ -13,21 +13,15 @@ import resource
 import select
 import threading
 
-import datagrams
-import mirrors
-import namespaces
-import socket_table
-import streams
-import strikes
-import tripwire
-from master_waits import now
-from socket_table import TCP, UDP
+from chatroom_lab import datagrams, mirrors, namespaces, socket_table, streams, strikes, tripwire
+from chatroom_lab.master_waits import now
+from chatroom_lab.socket_table import TCP, UDP
 
 MYPY = False
 if MYPY:
     from typing import Callable, Union
 
-    from datagram_proxies import ProxyTap
+    from chatroom_lab.datagram_proxies import ProxyTap
     Tap = Union[datagrams.Tap, ProxyTap]
 
 FIRST_INTERVAL = 0.005  # seconds between two scans after a change, which others tend to follow;

@@ -12,14 +12,9 @@ import shutil
 import sys
 import tempfile
 
-import installed
-import labs
-import replay_master
-import replay_sandbox
-import replay_script
-import texts
-from master_options import arguments
-from master_signals import Signalled, Signals
+from chatroom_lab import installed, labs, replay_master, replay_sandbox, replay_script, texts
+from chatroom_lab.master_options import arguments
+from chatroom_lab.master_signals import Signalled, Signals
 
 MYPY = False
 if MYPY:

@@ -2,10 +2,10 @@
 import os
 import sys
 
-import installed
-from grader_output import KEPT
-from master_constants import HERE
-from texts import label, raw
+from chatroom_lab import installed
+from chatroom_lab.grader_output import KEPT
+from chatroom_lab.master_constants import HERE
+from chatroom_lab.texts import label, raw
 
 try:
     from shlex import quote

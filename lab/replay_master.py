@@ -5,20 +5,17 @@ question could hide the failure that the script is to show.
 """
 import functools
 
-import labs
-import links
-import texts
-import timeline
-from master_base import Master
-from master_commands import FAULTS, Command
-from master_connection import kind_of
-from master_constants import STDERR_LIMIT
-from master_errors import Disconnected, LabError, TimedOut
-from master_servers import Server
-from master_signals import Signals
-from master_waits import now, write
-from replay_page import Page
-from server_output import ServerOutput
+from chatroom_lab import labs, links, texts, timeline
+from chatroom_lab.master_base import Master
+from chatroom_lab.master_commands import FAULTS, Command
+from chatroom_lab.master_connection import kind_of
+from chatroom_lab.master_constants import STDERR_LIMIT
+from chatroom_lab.master_errors import Disconnected, LabError, TimedOut
+from chatroom_lab.master_servers import Server
+from chatroom_lab.master_signals import Signals
+from chatroom_lab.master_waits import now, write
+from chatroom_lab.replay_page import Page
+from chatroom_lab.server_output import ServerOutput
 
 MYPY = False
 if MYPY:

@@ -9,11 +9,11 @@ import select
 import signal
 import threading
 
-from master_base import Master
-from master_constants import DETACH_LIMIT, END_LIMIT
-from master_servers import ForeignServer, Server
-from master_waits import now, pause, poll, retry_on_eintr
-from server_output import LINE_BYTES, ServerOutput
+from chatroom_lab.master_base import Master
+from chatroom_lab.master_constants import DETACH_LIMIT, END_LIMIT
+from chatroom_lab.master_servers import ForeignServer, Server
+from chatroom_lab.master_waits import now, pause, poll, retry_on_eintr
+from chatroom_lab.server_output import LINE_BYTES, ServerOutput
 
 MYPY = False
 if MYPY:

@@ -6,16 +6,13 @@ import subprocess
 import sys
 import tempfile
 
-import handed_in
-import scratch_folders
-import submissions
-import texts
-from grader_jobs import catch_signals
-from grader_options import arguments
-from grader_output import print_text
-from master_constants import HERE
-from replay_page import in_background
-from server_output import LINE_BYTES
+from chatroom_lab import handed_in, scratch_folders, submissions, texts
+from chatroom_lab.grader_jobs import catch_signals
+from chatroom_lab.grader_options import arguments
+from chatroom_lab.grader_output import print_text
+from chatroom_lab.master_constants import HERE
+from chatroom_lab.replay_page import in_background
+from chatroom_lab.server_output import LINE_BYTES
 
 MYPY = False
 if MYPY:

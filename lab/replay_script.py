@@ -1,13 +1,13 @@
 """Checks a whole script before `chatroom up --script` starts anything. Python 2.7 and 3."""
 import os
 
-import texts
-from checks.masters.base import Checked, decoded
-from checks.model import Step
-from master_base import Master
-from master_commands import FAULTS, Command
-from master_constants import BLANKS
-from master_errors import LabError
+from chatroom_lab import texts
+from chatroom_lab.checks.masters.base import Checked, decoded
+from chatroom_lab.checks.model import Step
+from chatroom_lab.master_base import Master
+from chatroom_lab.master_commands import FAULTS, Command
+from chatroom_lab.master_constants import BLANKS
+from chatroom_lab.master_errors import LabError
 
 MAX_SERVERS = 64    # as many as the page can show
 

@@ -11,8 +11,7 @@ import re
 import sys
 import xml.etree.ElementTree as xml
 
-import guarantees
-import weights
+from chatroom_lab import guarantees, weights
 
 FIELDS = ("submission", "case", "verdict", "points", "of", "runs", "correct", "seconds", "reason")
 FORMULA = u"=+-@\t\r\n"

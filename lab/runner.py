@@ -2,20 +2,19 @@
 import itertools
 import threading
 
-import capacity
-import generated
-from grader_addresses import Addresses
-from grader_case import Case
-from grader_jobs import run_all
-from grader_output import print_text
-from pacing import Pacer, Turn
+from chatroom_lab import capacity, generated
+from chatroom_lab.grader_addresses import Addresses
+from chatroom_lab.grader_case import Case
+from chatroom_lab.grader_jobs import run_all
+from chatroom_lab.grader_output import print_text
+from chatroom_lab.pacing import Pacer, Turn
 
 MYPY = False
 if MYPY:
     from argparse import Namespace
     from typing import Callable
 
-    from starvation import Meter
+    from chatroom_lab.starvation import Meter
 
 RUNS = 3    # of a starved case; one more follows if the grader's other cases may have starved the last
 LINGER = 20     # seconds for which busy servers outlive that run's script, to tell spinning from a costly start

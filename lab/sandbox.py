@@ -22,11 +22,11 @@ import sys
 
 import fcntl
 
-import installed
-from mounts import BIND, PRIVATE, READ_ONLY, RECURSIVE, REMOUNT, make_mount_point, mount, mount_table
-from namespaces import NEW_NETWORK, NEW_USER, set_up_network, system, unshare
-from overlays import Overlays
-from texts import raw
+from chatroom_lab import installed
+from chatroom_lab.mounts import BIND, PRIVATE, READ_ONLY, RECURSIVE, REMOUNT, make_mount_point, mount, mount_table
+from chatroom_lab.namespaces import NEW_NETWORK, NEW_USER, set_up_network, system, unshare
+from chatroom_lab.overlays import Overlays
+from chatroom_lab.texts import raw
 
 NAME = "sandbox" if installed.PROGRAM else "sandbox.py"     # begins each error message
 
@@ -61,6 +61,8 @@ class Files(object):
         # What each folder becomes: "empty", "read" (only), "write", or "copy", which writes to a
         # separate layer that is removed with the sandbox.
         self.folders = {"/tmp": "empty", os.path.dirname(os.path.dirname(os.path.realpath(__file__))): "read"}
+        # If `lab` is a symbolic link, master.py is beside the link.
+        self.folders[os.path.realpath(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))] = "read"
         copies = options.copy + ([options.home] if options.home else [])
         for kind, paths in (("read", options.read), ("copy", copies), ("write", options.write),
                             ("empty", options.hide)):

@@ -6,7 +6,7 @@ import hashlib
 import json
 import os
 
-from texts import raw
+from chatroom_lab.texts import raw
 
 FIELDS = ("faults", "stderr", "cause", "failed_start", "seconds", "timeline", "untested", "guarantees")
 ORIGIN = ".origin"      # in the folder of a submission's runs: the path of the submission

@@ -4,7 +4,7 @@ import os
 import shutil
 import tempfile
 
-from handed_in import special
+from chatroom_lab.handed_in import special
 
 MYPY = False
 if MYPY:

@@ -5,7 +5,7 @@ import os
 import select
 import threading
 
-from master_waits import retry_on_eintr
+from chatroom_lab.master_waits import retry_on_eintr
 
 MYPY = False
 if MYPY:

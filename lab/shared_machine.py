@@ -9,16 +9,13 @@ import copy
 import itertools
 import os
 
-import generated
-import labs
-import runner
-import scratch_folders
-from address_book import ASSIGNED, FIXED, PROBE, VARIABLE
-from grader_addresses import Addresses
-from grader_jobs import run_all
-from grader_output import make_folder, print_text
-from master_constants import HERE, STOPALL_LIMIT
-from pacing import Pacer
+from chatroom_lab import generated, labs, runner, scratch_folders
+from chatroom_lab.address_book import ASSIGNED, FIXED, PROBE, VARIABLE
+from chatroom_lab.grader_addresses import Addresses
+from chatroom_lab.grader_jobs import run_all
+from chatroom_lab.grader_output import make_folder, print_text
+from chatroom_lab.master_constants import HERE, STOPALL_LIMIT
+from chatroom_lab.pacing import Pacer
 
 MYPY = False
 if MYPY:
@@ -26,8 +23,8 @@ if MYPY:
     from threading import Event
     from typing import Callable, Iterator
 
-    from grader_case import Case
-    from submissions import Submission, SubmissionCase
+    from chatroom_lab.grader_case import Case
+    from chatroom_lab.submissions import Submission, SubmissionCase
 
 RELAYED_FAULTS = ("cut", "hold", "kill after")
 PROBE_SECONDS = 20      # beyond the pauses of --connect-after

@@ -9,7 +9,7 @@ import os
 import socket
 import struct
 
-import namespaces
+from chatroom_lab import namespaces
 
 # From the system headers netlink.h, sock_diag.h, inet_diag.h and tcp_states.h.
 SOCK_DIAG, DUMP, ERROR, DONE = 4, 0x301, 2, 3

@@ -5,7 +5,7 @@ one of its threads waited for a CPU, minus the CPU time of its other threads, wh
 """
 import collections
 
-from cpu_times import Thread, Tree
+from chatroom_lab.cpu_times import Thread, Tree
 
 WINDOW = 1.0    # seconds
 LIMIT = 0.4     # of delay in a window; failure detectors that keep the labs' one second have about so much to spare

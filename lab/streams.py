@@ -10,10 +10,8 @@ import select
 import socket
 import struct
 
-import mirrors
-import namespaces
-import strikes
-from master_waits import now
+from chatroom_lab import mirrors, namespaces, strikes
+from chatroom_lab.master_waits import now
 
 BUFFER_BYTES = 1 << 16  # how many bytes a relay buffers in each direction
 ESTABLISHING = 2    # TCP_SYN_SENT in the system header tcp_states.h

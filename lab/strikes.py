@@ -8,7 +8,7 @@ no verdict may depend on it.
 import collections
 import re
 
-from master_waits import now
+from chatroom_lab.master_waits import now
 
 BUSY = 0.5      # for so many seconds after a request, messages are taken for its work
 MEMORY = 12     # how many seconds with other messages are kept

@@ -17,32 +17,21 @@ import sys
 import tempfile
 import threading
 
-import capacity
-import generated
-import guarantees
-import handed_in
-import homes
-import labs
-import replay_command
-import runner
-import sandbox
-import saved_runs
-import scratch_folders
-import shared_machine
-import weights
-from address_book import PROBE
-from expected_logs import ExpectedLogs
-from grader_addresses import SPAWNING
-from grader_case import Case
-from grader_jobs import run_all
-from grader_output import REPLAYS, make_folder, print_text, run_folder, say_where, show_faults
-from grader_selection import all_cases
-from handed_in import lines_of, names
-from installed import reworded
-from mark_sheet import MarkSheet
-from master_constants import BINARY, HERE, SERVER_ONLY, STOPALL_LIMIT
-from master_waits import now
-from texts import command_line, file_name, label, raw, shown
+from chatroom_lab import (capacity, generated, guarantees, handed_in, homes, labs, replay_command, runner, sandbox,
+                          saved_runs, scratch_folders, shared_machine, weights)
+from chatroom_lab.address_book import PROBE
+from chatroom_lab.expected_logs import ExpectedLogs
+from chatroom_lab.grader_addresses import SPAWNING
+from chatroom_lab.grader_case import Case
+from chatroom_lab.grader_jobs import run_all
+from chatroom_lab.grader_output import REPLAYS, make_folder, print_text, run_folder, say_where, show_faults
+from chatroom_lab.grader_selection import all_cases
+from chatroom_lab.handed_in import lines_of, names
+from chatroom_lab.installed import reworded
+from chatroom_lab.mark_sheet import MarkSheet
+from chatroom_lab.master_constants import BINARY, HERE, SERVER_ONLY, STOPALL_LIMIT
+from chatroom_lab.master_waits import now
+from chatroom_lab.texts import command_line, file_name, label, raw, shown
 
 BUILD_SECONDS = 600
 BUILD_MEMORY = 4096     # MiB

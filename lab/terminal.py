@@ -15,7 +15,7 @@ import socket
 import sys
 import threading
 
-from texts import visible
+from chatroom_lab.texts import visible
 
 try:
     import readline
@@ -112,7 +112,7 @@ def completions(before, word, n, running, commands):
 
 def execute(master, line):
     """Runs a command that exists only on a terminal. Returns False if this is none."""
-    from master_waits import write
+    from chatroom_lab.master_waits import write
     if line == b"help":
         write(1, (master.commands + COMMANDS).encode("ascii"), master.deadline)
         return True
@@ -131,7 +131,7 @@ class Watch(object):
     """Shows what one server reports to `watch`, above the line that is being typed."""
 
     def __init__(self, master, server):
-        from master_connection import Connection
+        from chatroom_lab.master_connection import Connection
         self.master, self.pid = master, server.pid
         self.ended = False
         with server.network:
@@ -144,7 +144,7 @@ class Watch(object):
 
     def close(self):
         """Ends the watch, and waits for its thread, unless a stopped terminal holds that up."""
-        from master_constants import END_LIMIT
+        from chatroom_lab.master_constants import END_LIMIT
         self.ended = True
         try:
             self.connection.socket.shutdown(socket.SHUT_RDWR)

@@ -9,9 +9,9 @@ import os
 import re
 import threading
 
-import texts
-from master_waits import now
-from server_output import ServerOutput
+from chatroom_lab import texts
+from chatroom_lab.master_waits import now
+from chatroom_lab.server_output import ServerOutput
 
 VARIABLE = "LAB_TIMELINE"   # the number of the inherited descriptor
 

@@ -5,8 +5,8 @@ Each kind of entry, and each server's output, has its own share, so that a noisy
 import collections
 import re
 
-import texts
-from timeline import ERROR, EVENT, PRINTED, RECEIVED, SENT, STEP, gap
+from chatroom_lab import texts
+from chatroom_lab.timeline import ERROR, EVENT, PRINTED, RECEIVED, SENT, STEP, gap
 
 ENTRY = re.compile(br" *[0-9.]+ (master|\w+ [0-9]+) +(\S) ")
 WHOLE_LINES = 50    # a timeline up to this length is shown in full

@@ -9,10 +9,7 @@ import os
 import signal
 import socket
 
-import namespaces
-import packet_filter
-import process_tree
-import strikes
+from chatroom_lab import namespaces, packet_filter, process_tree, strikes
 
 MYPY = False
 if MYPY:

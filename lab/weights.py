@@ -2,15 +2,15 @@
 import re
 import sys
 
-import guarantees
-from checks import exercises
-from grader_output import print_text
-from handed_in import lines_of
-from texts import label
+from chatroom_lab import guarantees
+from chatroom_lab.checks import exercises
+from chatroom_lab.grader_output import print_text
+from chatroom_lab.handed_in import lines_of
+from chatroom_lab.texts import label
 
 MYPY = False
 if MYPY:
-    from submissions import Result, SubmissionCase  # noqa: F401
+    from chatroom_lab.submissions import Result, SubmissionCase  # noqa: F401
 
 # A spreadsheet may have saved the file, with any separator and with quotes.
 BLANK = re.compile(r'[\s,;"]*$', re.UNICODE)

@@ -6,8 +6,8 @@ duplicate or reorder a sender's broadcasts, or make two Paxos logs diverge.
 import collections
 import re
 
-from expected_logs import words
-from texts import lines
+from chatroom_lab.expected_logs import words
+from chatroom_lab.texts import lines
 
 MYPY = False
 if MYPY:

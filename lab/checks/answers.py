@@ -1,7 +1,7 @@
 """Matches answers with questions. The courses' masters print every answer, so one too many spoils their output."""
 import collections
 
-from checks.model import CONFORMANCE, Violation, quoted
+from chatroom_lab.checks.model import CONFORMANCE, Violation, quoted
 
 QUESTIONS = {b"messages": b"get", b"resp": b"get", b"chatLog": b"get", b"alive": b"alive", b"snapshot": b"snapshot"}
 

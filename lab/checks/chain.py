@@ -8,8 +8,8 @@ For the same reason, a delay can split the chain, which explains lost updates an
 """
 import re
 
-from checks import model
-from checks.model import Checker, Step, Violation, direction_of, quoted
+from chatroom_lab.checks import model
+from chatroom_lab.checks.model import Checker, Step, Violation, direction_of, quoted
 
 PROPAGATION = "update-propagation"
 LINEARIZABLE = "linearizable"

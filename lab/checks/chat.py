@@ -3,8 +3,8 @@
 A *life* is one run of a server, numbered by its place among all starts. Unless a step `comes_at_once`, the
 master waits for the effects of those before it. Each effect has a deadline, by which every reply is judged.
 """
-from checks.deadlines import Deadline, Deadlines
-from checks.model import Checker, Step, Violation, entries, quoted
+from chatroom_lab.checks.deadlines import Deadline, Deadlines
+from chatroom_lab.checks.model import Checker, Step, Violation, entries, quoted
 
 NO_CREATION = "1-no-creation"
 NO_DUPLICATION = "2-no-duplication"

@@ -8,8 +8,8 @@ since the master kills it if it still runs. So who is up never depends on a solu
 
 The protocol assumes timely failure detection, so a delay can explain most violations, even of agreement.
 """
-from checks import model
-from checks.model import Checker, Step, Violation, quoted
+from chatroom_lab.checks import model
+from chatroom_lab.checks.model import Checker, Step, Violation, quoted
 
 AGREEMENT = "ac1-agreement"
 VALIDITY = "ac3-validity"

@@ -3,7 +3,7 @@
 What is due at some time gets a grace beyond it. A *lapse* is something that a busy machine may cause, but
 rarely does: a server needs more than half of a grace, or turns wrong after it was right. A run may have one.
 """
-from checks.model import Violation
+from chatroom_lab.checks.model import Violation
 
 NEVER = float("inf")
 

@@ -12,8 +12,8 @@ Most guarantees need a read after a fault, since even a server with no fault tol
 """
 import re
 
-from checks import chain, chat, commit, paxos
-from checks.model import CONFORMANCE, Checker, Step
+from chatroom_lab.checks import chain, chat, commit, paxos
+from chatroom_lab.checks.model import CONFORMANCE, Checker, Step
 
 BUILDS = "builds"
 STARTS = "starts"

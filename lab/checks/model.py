@@ -1,7 +1,7 @@
 """What all checkers share: the steps of a script, the grid that they make, and violations."""
 import re
 
-from checks import FAULTS
+from chatroom_lab.checks import FAULTS
 
 # The handout's commands, replies and crash points. No simulated server can break these.
 CONFORMANCE = "conformance"

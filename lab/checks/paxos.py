@@ -5,8 +5,8 @@ proposed twice may win two. A server that missed decisions in a fault may catch 
 """
 import re
 
-from checks import model
-from checks.model import Checker, Step, Violation, entries, link_of, quoted
+from chatroom_lab.checks import model
+from chatroom_lab.checks.model import Checker, Step, Violation, entries, link_of, quoted
 
 AGREEMENT = "agreement"
 VALIDITY = "validity"

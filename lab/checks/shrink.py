@@ -12,11 +12,11 @@ import collections
 import itertools
 import math
 
-from checks.chain import ChainChecker
-from checks.chat import ChatChecker
-from checks.commit import CommitChecker
-from checks.model import Step
-from checks.paxos import PaxosChecker
+from chatroom_lab.checks.chain import ChainChecker
+from chatroom_lab.checks.chat import ChatChecker
+from chatroom_lab.checks.commit import CommitChecker
+from chatroom_lab.checks.model import Step
+from chatroom_lab.checks.paxos import PaxosChecker
 
 MYPY = False
 if MYPY:

@@ -1,10 +1,10 @@
 """Generates a script from a seed, for each lab."""
-from checks import FAULTS, header
-from checks.generators.base import Script
-from checks.generators.chain import ChainScript
-from checks.generators.chat import ChatScript
-from checks.generators.commit import CommitScript
-from checks.generators.paxos import PaxosScript
+from chatroom_lab.checks import FAULTS, header
+from chatroom_lab.checks.generators.base import Script
+from chatroom_lab.checks.generators.chain import ChainScript
+from chatroom_lab.checks.generators.chat import ChatScript
+from chatroom_lab.checks.generators.commit import CommitScript
+from chatroom_lab.checks.generators.paxos import PaxosScript
 
 MYPY = False
 if MYPY:

@@ -7,8 +7,8 @@ Each seed therefore has its own weights, as in swarm testing: it omits some move
 import bisect
 import random
 
-from checks import FAULTS
-from checks.model import Checker, Step
+from chatroom_lab.checks import FAULTS
+from chatroom_lab.checks.model import Checker, Step
 
 MYPY = False
 if MYPY:

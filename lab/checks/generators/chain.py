@@ -1,7 +1,7 @@
 """Generates the scripts of the chain lab: replicas join and die, at rest or in an update, and reads follow each."""
-from checks.chain import RECEIVING, SENDING, UPDATES, ChainChecker, urls
-from checks.generators.base import WORDS, Script
-from checks.model import Step
+from chatroom_lab.checks.chain import RECEIVING, SENDING, UPDATES, ChainChecker, urls
+from chatroom_lab.checks.generators.base import WORDS, Script
+from chatroom_lab.checks.model import Step
 
 SECONDS = 56    # when the last move begins
 MOST_REPLICAS = 6

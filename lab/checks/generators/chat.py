@@ -1,7 +1,7 @@
 """Generates the scripts of the chat lab. They need few reads, since the master probes between their steps."""
-from checks.chat import HANDOUT_BYTES, HEAVY, MOST_BYTES, MOST_TEXTS, SENDS, ChatChecker
-from checks.generators.base import Script
-from checks.model import REPAIRS, Step
+from chatroom_lab.checks.chat import HANDOUT_BYTES, HEAVY, MOST_BYTES, MOST_TEXTS, SENDS, ChatChecker
+from chatroom_lab.checks.generators.base import Script
+from chatroom_lab.checks.model import REPAIRS, Step
 
 SECONDS = 40    # of the walk, with the first starts
 PLAIN_TEXTS = ("@ and  @", "get alive broadcast @", "@: is 1-0 ok?")

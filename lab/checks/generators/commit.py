@@ -7,10 +7,10 @@ blind walk, fill the time that is left.
 """
 import copy
 
-from checks.commit import CHANGES, COORDINATOR_POINTS, NONE, PARTICIPANT_POINTS, SHORT_URL, CommitChecker
-from checks.generators.base import WORDS, Script
-from checks.generators.commit_coverage import SHARES, Coverage
-from checks.model import Step
+from chatroom_lab.checks.commit import CHANGES, COORDINATOR_POINTS, NONE, PARTICIPANT_POINTS, SHORT_URL, CommitChecker
+from chatroom_lab.checks.generators.base import WORDS, Script
+from chatroom_lab.checks.generators.commit_coverage import SHARES, Coverage
+from chatroom_lab.checks.model import Step
 
 MYPY = False
 if MYPY:

@@ -4,8 +4,8 @@ A *cover point* names a situation, not the way to it. It counts only once replie
 a crash when its victim has recovered, a NO when the same servers have voted again, and a meeting of logs
 when they differ, since any way to merge equal logs is right.
 """
-from checks.commit import CHANGES, NONE, SHORT_URL, CommitChecker, next_in_turn, point_of, recipients
-from checks.model import Step
+from chatroom_lab.checks.commit import CHANGES, NONE, SHORT_URL, CommitChecker, next_in_turn, point_of, recipients
+from chatroom_lab.checks.model import Step
 
 # For each of ten seeds in a row: how many servers begin, and the points that it aims at. Total failures come last,
 # since they may leave the roles open.

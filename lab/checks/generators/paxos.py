@@ -4,9 +4,9 @@ Paxos is safe because any two majorities meet, so the walk makes them meet in as
 of connected servers, which gets most requests. Faults take servers out of it, above all its leader in the middle of a
 ballot. Those that have been away longest know the least, and return first, with the messages that were held back.
 """
-from checks.generators.base import Script
-from checks.model import Step
-from checks.paxos import ACCEPTOR_POINTS, LEADER_POINTS, PaxosChecker
+from chatroom_lab.checks.generators.base import Script
+from chatroom_lab.checks.model import Step
+from chatroom_lab.checks.paxos import ACCEPTOR_POINTS, LEADER_POINTS, PaxosChecker
 
 MYPY = False
 if MYPY:

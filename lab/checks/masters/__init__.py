@@ -1,7 +1,7 @@
 """The master of a checked script, for each lab."""
-from checks.masters.chain import CheckedChain
-from checks.masters.chat import CheckedChat
-from checks.masters.commit import CheckedCommit
-from checks.masters.paxos import CheckedPaxos
+from chatroom_lab.checks.masters.chain import CheckedChain
+from chatroom_lab.checks.masters.chat import CheckedChat
+from chatroom_lab.checks.masters.commit import CheckedCommit
+from chatroom_lab.checks.masters.paxos import CheckedPaxos
 
 MASTERS = {"chain": CheckedChain, "chat": CheckedChat, "commit": CheckedCommit, "paxos": CheckedPaxos}

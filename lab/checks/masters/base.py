@@ -6,19 +6,17 @@ violation's grace, so a busy machine fails nobody. Every reply is judged, and th
 import contextlib
 import functools
 
-import journal
-import texts
-from master_base import Master
-from master_commands import Command
-from master_connection import Connection
-from master_errors import AlreadyReported, Disconnected, LabError, TimedOut
-from master_servers import Server
-from master_signals import Signals
-from master_waits import now
-
-from checks.answers import Answers
-from checks.exercises import STARTS
-from checks.model import CONFORMANCE, Checker, Step, Violation
+from chatroom_lab import journal, texts
+from chatroom_lab.checks.answers import Answers
+from chatroom_lab.checks.exercises import STARTS
+from chatroom_lab.checks.model import CONFORMANCE, Checker, Step, Violation
+from chatroom_lab.master_base import Master
+from chatroom_lab.master_commands import Command
+from chatroom_lab.master_connection import Connection
+from chatroom_lab.master_errors import AlreadyReported, Disconnected, LabError, TimedOut
+from chatroom_lab.master_servers import Server
+from chatroom_lab.master_signals import Signals
+from chatroom_lab.master_waits import now
 
 MYPY = False
 if MYPY:

@@ -1,18 +1,17 @@
 """The master of a checked script in the chain lab."""
 import re
 
-import links
-from chain_lab import PAUSE, Chain
-from labs import DIE_LIMIT
-from master_commands import Command
-from master_constants import OPTIONAL
-from master_servers import Server
-from master_signals import Signals
-from master_waits import now
-
-from checks.chain import GRACE, PROGRESS, PROPAGATION, UPDATES, ChainChecker
-from checks.masters.base import Checked, decoded
-from checks.model import Step, Violation, quoted
+from chatroom_lab import links
+from chatroom_lab.chain_lab import PAUSE, Chain
+from chatroom_lab.checks.chain import GRACE, PROGRESS, PROPAGATION, UPDATES, ChainChecker
+from chatroom_lab.checks.masters.base import Checked, decoded
+from chatroom_lab.checks.model import Step, Violation, quoted
+from chatroom_lab.labs import DIE_LIMIT
+from chatroom_lab.master_commands import Command
+from chatroom_lab.master_constants import OPTIONAL
+from chatroom_lab.master_servers import Server
+from chatroom_lab.master_signals import Signals
+from chatroom_lab.master_waits import now
 
 MYPY = False
 if MYPY:

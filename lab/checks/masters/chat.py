@@ -6,17 +6,15 @@ import contextlib
 import re
 import time
 
-import journal
-import texts
-from master_commands import Command
-from master_constants import CONNECT_AFTER
-from master_errors import LabError, TimedOut
-from master_signals import Signals
-from master_waits import now
-
-from checks.chat import MOST_BYTES, MOST_TEXTS, REPLIES, SENDS, ChatChecker, texts_of
-from checks.masters.base import ASK_AGAIN, Checked, decoded, encoded
-from checks.model import REPAIRS, Step, Violation
+from chatroom_lab import journal, texts
+from chatroom_lab.checks.chat import MOST_BYTES, MOST_TEXTS, REPLIES, SENDS, ChatChecker, texts_of
+from chatroom_lab.checks.masters.base import ASK_AGAIN, Checked, decoded, encoded
+from chatroom_lab.checks.model import REPAIRS, Step, Violation
+from chatroom_lab.master_commands import Command
+from chatroom_lab.master_constants import CONNECT_AFTER
+from chatroom_lab.master_errors import LabError, TimedOut
+from chatroom_lab.master_signals import Signals
+from chatroom_lab.master_waits import now
 
 MYPY = False
 if MYPY:

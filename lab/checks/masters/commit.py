@@ -1,15 +1,14 @@
 """The master of a checked script in the commit lab."""
 import re
 
-from labs import SETTLE, Commit
-from master_commands import Command
-from master_servers import Server
-from master_signals import Signals
-from master_waits import now
-
-from checks.commit import TERMINATION, CommitChecker
-from checks.masters.base import Checked, decoded
-from checks.model import CONFORMANCE, Step, Violation, quoted
+from chatroom_lab.checks.commit import TERMINATION, CommitChecker
+from chatroom_lab.checks.masters.base import Checked, decoded
+from chatroom_lab.checks.model import CONFORMANCE, Step, Violation, quoted
+from chatroom_lab.labs import SETTLE, Commit
+from chatroom_lab.master_commands import Command
+from chatroom_lab.master_servers import Server
+from chatroom_lab.master_signals import Signals
+from chatroom_lab.master_waits import now
 
 MYPY = False
 if MYPY:

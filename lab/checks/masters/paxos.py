@@ -1,15 +1,14 @@
 """The master of a checked script in the Paxos lab."""
-import journal
-from master_commands import Command
-from master_errors import LabError
-from master_servers import Server
-from master_signals import Signals
-from master_waits import now
-from paxos_lab import ACK_LIMIT, LEAVE_LIMIT, Paxos
-
-from checks.masters.base import Checked, decoded
-from checks.model import Step
-from checks.paxos import PaxosChecker
+from chatroom_lab import journal
+from chatroom_lab.checks.masters.base import Checked, decoded
+from chatroom_lab.checks.model import Step
+from chatroom_lab.checks.paxos import PaxosChecker
+from chatroom_lab.master_commands import Command
+from chatroom_lab.master_errors import LabError
+from chatroom_lab.master_servers import Server
+from chatroom_lab.master_signals import Signals
+from chatroom_lab.master_waits import now
+from chatroom_lab.paxos_lab import ACK_LIMIT, LEAVE_LIMIT, Paxos
 
 MYPY = False
 if MYPY:
