@@ -9,6 +9,7 @@ For the same reason, a delay can split the chain, which explains lost updates an
 import re
 
 from chatroom_lab.checks import model
+from chatroom_lab.checks.garbling import garbling_hint
 from chatroom_lab.checks.model import Checker, Step, Violation, direction_of, quoted
 
 PROPAGATION = "update-propagation"
@@ -25,6 +26,12 @@ UPDATES = ("add", "delete")
 
 def formatted(history):     # type: (list[Step]) -> str
     return "<%s>" % "".join("<%s>" % ":".join([step.verb] + step.words) for step in history)
+
+
+def garbled_update(text, right):    # type: (str, str) -> str
+    """Compares the first updates of two histories, if quoting them hides the difference."""
+    found, wanted = text.partition(">")[0], right.partition(">")[0]
+    return garbling_hint(found, [wanted]) if found[:30] == wanted[:30] else ""
 
 
 def urls(history, song):    # type: (list[Step], str) -> list[str]
@@ -216,8 +223,9 @@ class ChainChecker(Checker):
         right = possible[-2:] if self.update.is_in_doubt else possible[-1:]
         if url not in right:
             is_invented = url not in urls(self.requested, song)
-            raise Violation(LINEARIZABLE, "the tail, replica %d, has %s for %s, not %s"
-                            % (min(self.up), quoted(url), song, quoted(right[-1])), GRACE if url in possible else 0,
+            raise Violation(LINEARIZABLE, "the tail, replica %d, has %s for %s, not %s%s"
+                            % (min(self.up), quoted(url), song, quoted(right[-1]),
+                               garbling_hint(url, urls(self.requested, song))), GRACE if url in possible else 0,
                             is_safety=is_invented or self.has_no_peers() and url not in possible)
         self.visible += possible.index(url)
         if url != right[0]:
@@ -261,9 +269,11 @@ class ChainChecker(Checker):
         for length in range(len(self.history), 0, -1):
             common = formatted(self.history[:length])[:-1]
             if text.startswith(common):
-                return "goes on with %s after update %d, not with %s" % (
-                    quoted(text[len(common):]), length, quoted(formatted(self.history[length:])[1:]))
-        return "begins with %s, not with %s" % (quoted(text), quoted(formatted(self.history)))
+                rest, right = text[len(common):], formatted(self.history[length:])[1:]
+                return "goes on with %s after update %d, not with %s%s" % (
+                    quoted(rest), length, quoted(right), garbled_update(rest, right))
+        right = formatted(self.history)
+        return "begins with %s, not with %s%s" % (quoted(text), quoted(right), garbled_update(text, right))
 
 
 def reach(deaths):      # type: (list[str | None]) -> int

@@ -4,6 +4,7 @@ A *life* is one run of a server, numbered by its place among all starts. Unless 
 master waits for the effects of those before it. Each effect has a deadline, by which every reply is judged.
 """
 from chatroom_lab.checks.deadlines import Deadline, Deadlines
+from chatroom_lab.checks.garbling import garbling_hint
 from chatroom_lab.checks.model import Checker, Step, Violation, entries, quoted
 
 NO_CREATION = "1-no-creation"
@@ -218,8 +219,9 @@ class ChatChecker(Checker):
             end = at + 1 + (same[0].text.count(",") if same else 0)
             text = ",".join(parts[at:end])
             if not same or text != same[0].text:
+                hint = self.truncation_hint(text) or garbling_hint(text, [sent.text for sent in self.broadcasts])
                 raise Violation(NO_CREATION, "server %d has %s, a text of %d characters, which nobody broadcast%s"
-                                % (server, quoted(text), len(text), self.truncation_hint(text)), is_safety=True)
+                                % (server, quoted(text), len(text), hint), is_safety=True)
             if self.lives[server] not in same[0].audience:
                 raise Violation(EMPTY_START, "server %d has %s, which is older than its start"
                                 % (server, same[0].name()), is_safety=same[0].sender == server)

@@ -9,6 +9,7 @@ since the master kills it if it still runs. So who is up never depends on a solu
 The protocol assumes timely failure detection, so a delay can explain most violations, even of agreement.
 """
 from chatroom_lab.checks import model
+from chatroom_lab.checks.garbling import garbling_hint
 from chatroom_lab.checks.model import Checker, Step, Violation, quoted
 
 AGREEMENT = "ac1-agreement"
@@ -291,12 +292,13 @@ class CommitChecker(Checker):
             is_behind = url in self.urls_since(song, self.shown[server].get(song, 0))
             expected = self.expected(song, ended if is_behind else None)
             is_new = server in self.newcomers
-            is_invented = url != NONE and not any(url in each.urls["commit"] for each in self.history
-                                                  if each.song == song)
+            added = [new for each in self.history if each.song == song for new in each.urls["commit"]]
+            is_invented = url != NONE and url not in added
+            hint = garbling_hint(url, added) if is_invented else ""
             raise Violation(DURABILITY if is_new and is_behind else expected.name,
-                            "server %d has %s for %s%s, not %s: %s" % (
+                            "server %d has %s for %s%s, not %s: %s%s" % (
                                 server, quoted(url), song, " after its start" if is_new else "",
-                                either({quoted(each) for each in possible}), expected.reason),
+                                either({quoted(each) for each in possible}), expected.reason, hint),
                             GRACE if is_behind else 0.0, is_safety=is_invented or self.has_no_peers() and not is_behind)
         self.shown[server][song] = ended
         if len(self.expected(song).values) > 1:

@@ -6,6 +6,7 @@ proposed twice may win two. A server that missed decisions in a fault may catch 
 import re
 
 from chatroom_lab.checks import model
+from chatroom_lab.checks.garbling import garbling_hint
 from chatroom_lab.checks.model import Checker, Step, Violation, entries, link_of, quoted
 
 AGREEMENT = "agreement"
@@ -159,7 +160,8 @@ class PaxosChecker(Checker):
         claim = "server %d has %s" % (server, quoted(word))
         sent = self.with_word(word)
         if not sent:
-            raise Violation(VALIDITY, claim + ", which nobody sent", is_safety=True)
+            hint = garbling_hint(word, sorted(message.word for message in self.messages.values()))
+            raise Violation(VALIDITY, claim + ", which nobody sent" + hint, is_safety=True)
         if log.count(word) > len(sent):
             raise Violation(ORDER, "%s %d times: expected once for each id, so %d"
                             % (claim, log.count(word), len(sent)), is_safety=True)

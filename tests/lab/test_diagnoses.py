@@ -13,6 +13,7 @@ import timeline
 import timeline_excerpt
 from checks.chat import ChatChecker, texts_of
 from checks.model import Step, Violation, quoted
+from checks.shrink import CHECKERS
 from timeline import ERROR, RECEIVED, SENT, STEP
 
 
@@ -47,6 +48,34 @@ class Texts(unittest.TestCase):
             with self.assertRaises(Violation) as caught:
                 checker.identify(0, [text.decode("utf-8", "replace")])
             self.assertEqual("beginning of a broadcast of 300 bytes" in caught.exception.detail, whole.startswith(text))
+
+    def detail(self, lab, lines, reply):
+        """Returns the violation that a reply to the last line causes."""
+        checker = CHECKERS[lab]()
+        for line in lines:
+            self.assertTrue(checker.take(Step(line)), line)
+        with self.assertRaises(Violation) as caught:
+            checker.observe(Step(lines[-1]), [reply])
+        return caught.exception.detail
+
+    def test_every_lab_shows_where_a_text_is_garbled(self):
+        sent, start = u"dune" + u"x" * 150 + u"end", "0 start 1 10000"
+        chain = ["addReplica 10000", "add song " + sent]
+        for lab, lines, reply in (
+                ("chat", [start, "0 broadcast elm" + sent[4:], "0 broadcast " + sent, "0 get"], "messages %s"),
+                ("paxos", [start, "0 msg 1 " + sent, "0 get chatLog"], "chatLog %s"),
+                ("commit", [start, "-1 add song " + sent, "0 get song"], "%s"),
+                ("chain", chain + ["get song"], "%s"),
+                ("chain", chain + ["snapshot"], "<<add:song:%s>><>")):
+            for place in range(30, 140, 7):
+                for wrong in (u"\ufffd", u"?!"):
+                    garbled = sent[:place] + wrong + sent[place + 1:]
+                    detail = self.detail(lab, lines, reply % garbled)
+                    shown = garbled[place - 12:place + 12], u"x" * 24
+                    self.assertIn(u'"...%s..." instead of "...%s..."' % shown, detail)
+                    if lines[-1] != "snapshot":
+                        self.assertIn('%s at character %d: ' % (quoted(sent), place + 1), detail)
+            self.assertNotIn("differs", self.detail(lab, lines, reply % "other"))
 
 
 class Runs(Bench):
