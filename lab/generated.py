@@ -111,12 +111,16 @@ class Counterexamples(object):
             return
         print_text("grading.py: shrinking %s, which violates %s" % (argument(path), case.violation.name), 2)
         shrinker = Shrinker(case.options.lab, lines)
-        trial = Search(case, shrinker, self.pacer, self.addresses).run(stopping)
-        best = shrinker.best()
+        search = Search(case, shrinker, self.pacer, self.addresses)
+        best = search.run(stopping)
+        trial = search.failed[best]
         smaller = [header(shrinker.lab)] + shrinker.lines(best)
         write_lines(path, smaller)
         if stopping.is_set():
             case.faults.append("shrinking was interrupted at %d lines:" % len(smaller))
+        elif search.is_out_of_time:
+            case.faults.append("shrinking stopped early, after %g s (--shrink-time); the shortest failing script so far"
+                               " has %d lines:" % (case.options.shrink_time, len(smaller)))
         elif best == shrinker.whole:
             case.faults.append("no script of less than these %d lines has kept failing in the same way:" % len(smaller))
         else:
@@ -142,12 +146,13 @@ class Search(object):
         self.pacer = pacer
         self.addresses = addresses
         self.began = now()
+        self.is_out_of_time = False
         self.over = threading.Event()
         self.running = {}   # type: dict[threading.Thread, tuple[Candidate, Case]]
         self.failed = {shrinker.whole: case}
 
-    def run(self, stopping):    # type: (threading.Event) -> Case
-        """Returns a run in which the shrinker's best script has failed as the case did."""
+    def run(self, stopping):    # type: (threading.Event) -> Candidate
+        """Returns the counterexample. `failed` has a run in which it has failed as the case did."""
         folder = tempfile.mkdtemp(prefix="shrinking-", dir=self.case.kept)
         try:
             self.start_trials(folder)
@@ -157,12 +162,15 @@ class Search(object):
                     self.note(*self.running.pop(thread))
                 if ended:
                     self.start_trials(folder)
+                if self.running and now() - self.began > self.case.options.shrink_time:
+                    self.is_out_of_time = True
+                    return self.shrinker.trusted()[0]
         finally:
             self.over.set()
             for thread in self.running:
                 thread.join()
             shutil.rmtree(folder)
-        return self.failed[self.shrinker.best()]
+        return self.shrinker.best()
 
     def is_good_enough(self):   # type: () -> bool
         best = self.shrinker.best()

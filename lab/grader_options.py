@@ -106,6 +106,9 @@ def arguments(argv):
                         help="the faults in generated scripts, some of %s (default: all that the lab's assignment"
                              " allows; the courses' handouts have only crash)" % ",".join(checks.FAULTS))
     parser.add_argument("--no-shrink", action="store_true", help="do not shrink generated scripts that fail")
+    parser.add_argument("--shrink-time", type=seconds, default=180, metavar="SECONDS",
+                        help="how long the shrinking of one script may take, after which the shortest failing script"
+                             " so far is reported (default 180)")
     parser.add_argument("--case", action="append", metavar="NAME",
                         help="only this case; may be given several times")
     parser.add_argument("--repeat", type=at_least_one, default=1, metavar="N",

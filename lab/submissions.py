@@ -41,7 +41,7 @@ SHOWN_FILES = 5         # how many files of a submission without ./process are n
 BUILDS = 4              # how many run at once without --jobs, at most
 REFERENCE = "reference"
 # The options on which a verdict depends.
-DECISIVE = ("lab", "vote", "runtime", "strict", "timeout", "connect_after", "memory", "processes", "no_shrink")
+DECISIVE = ("lab", "vote", "runtime", "strict", "timeout", "connect_after", "memory", "processes")
 
 
 class NotRun(Exception):
@@ -236,8 +236,9 @@ class SubmissionCase(Case):
     def starts_servers(self):   # type: () -> bool
         return not (self.submission.broken or self.submission.unmarked)
 
-    def key(self):
+    def key(self, no_shrink=None):
         settings = [getattr(self.options, name) for name in DECISIVE]
+        settings.append(self.options.no_shrink if no_shrink is None else no_shrink)
         settings += sorted(item for item in os.environ.items() if item[0].startswith("CHATROOM_"))
         configuration = Case.configuration(self)
         settings += [self.submission.fingerprint, configuration and saved_runs.fingerprint(configuration, [])]
@@ -255,8 +256,12 @@ class SubmissionCase(Case):
             saved_runs.save_origin(self.submission.kept, self.submission.path)
 
     def restore(self):
-        self.restored = os.path.exists(self.saved) and saved_runs.restore(self.saved, self.key(), self)
-        is_to_be_shrunk = self.faults and self.options.seeds and self.options.case
+        # Shrinking changes no verdict, so one counts whether it was saved with --no-shrink or without.
+        shrunk, unshrunk = [os.path.exists(self.saved) and saved_runs.restore(self.saved, self.key(no_shrink), self)
+                            for no_shrink in (False, True)]
+        self.restored = shrunk or unshrunk
+        may_shrink = self.faults and self.options.seeds and not self.options.no_shrink
+        is_to_be_shrunk = may_shrink and (unshrunk or self.options.case)
         # Older versions did not save how far a failed run got.
         cannot_be_weighted = self.faults and self.options.weights and not self.guarantees
         if is_to_be_shrunk or cannot_be_weighted or self.untested and self.options.namespaces:

@@ -172,8 +172,33 @@ class Class(Bench):
         self.assertIn(b"seed-0 wrong", out)
         self.assertIn(b"shrinking was interrupted", out)
 
+    def failing_seed(self):
+        """Returns the options for one generated script, which fails in its last line."""
+        self.generate("0 start 1 10000", "0 alive", "0 alive", "0 broadcast a", "0 get")
+        ann = self.hand_in("ann", 'exec "%s" student.py plain "$1" 1 "$3"' % sys.executable)
+        return ["--lab=chat", "--seeds=1"] + ann + QUICK
+
+    def test_shrinking_ends_at_its_time_limit_although_no_trial_does(self):
+        self.change("lab/generated.py", "for _ in range(ATTEMPTS):", "self.over.wait()\n        for _ in ():")
+        status, out, _ = self.run_tool("grading.py", self.failing_seed() + ["--shrink-time=0.2"])
+        self.assertEqual(status, 1)
+        self.assertIn(b"stopped early, after 0.2 s (--shrink-time); the shortest failing script so far has", out)
+        self.assertIn(b"replay: ", out)
+
+    def test_resuming_repeats_a_run_only_to_shrink_it(self):
+        given = self.failing_seed() + ["--resume", "--shrink-time=0.01"]
+        for more, done in ((["--no-shrink"], 0), ([], 0), ([], 1), (["--no-shrink"], 1),
+                           (["--no-shrink", "--case=seed-0"], 1), (["--shrink-time=9"], 1)):
+            _, out, err = self.run_tool("grading.py", given + more)
+            self.assertIn(b"%d of 1 runs are done already" % done, err, more)
+            self.assertIn(b"seed-0 wrong", out)
+        written = self.hand_in("ann") + ["--resume"]
+        self.grade(written + ["--no-shrink"])
+        self.assertIn(b"1 of 1 runs are done already", self.grade(written)[1])
+
     def test_wrong_options_for_seeds(self):
         for given, said in (("--seeds 3", b"needs --lab"), ("--seeds 3 --lab ovid", b"needs --lab"),
+                            ("--shrink-time 0", b"'0': expected a number of seconds"),
                             ("--seeds 5..5 --lab chat", b"'5..5': expected"), ("x --seeds 1 --lab chat", b"no folder")):
             status, _, err = self.run_tool("grading.py", given.split())
             self.assertEqual(status, 2)

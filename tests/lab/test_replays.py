@@ -120,7 +120,7 @@ class Commands(unittest.TestCase):
         marked.kept = marked.output
         words = self.words(replay_command.command("one.input", "ann", marked))
         replayed = grading.arguments(words[words.index("one.input"):])
-        for name in set(submissions.DECISIVE + ("python", "master_debug")) - {"lab", "no_shrink"}:
+        for name in set(submissions.DECISIVE + ("python", "master_debug")) - {"lab"}:
             self.assertTrue(getattr(marked, name), name)
             self.assertEqual(getattr(replayed, name), getattr(marked, name))
 

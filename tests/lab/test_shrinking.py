@@ -2,12 +2,17 @@
 import glob
 import os
 import random
+import shutil
+import tempfile
+import threading
 import unittest
+from argparse import Namespace
 
 from bench import LAB, ROOT
 
 from checks.model import Step
 from checks.shrink import CHECKERS, SHORT, Shrinker
+from generated import Search
 
 
 def saved(*pattern):
@@ -68,6 +73,20 @@ class Shrinking(unittest.TestCase):
             coin = random.Random(seed)
             lines = self.shrunk(sample("paxos-0"), lambda verbs: "cut" in verbs and coin.random() < 0.6)
             self.assertLessEqual(len(lines), SHORT)
+
+    def test_a_search_that_is_out_of_time_gives_the_shortest_failure_so_far(self):
+        shrinker = Shrinker(*sample("chat-6"))
+        shorter = shrinker.propose()
+        shrinker.note(shorter, len(shorter))
+        shrinker.failures[shrinker.whole] += 1      # the longer script is the better confirmed one
+        case = Namespace(kept=tempfile.mkdtemp(), options=Namespace(shrink_time=0.01))
+        self.addCleanup(shutil.rmtree, case.kept)
+        search = Search(case, shrinker, None, None)
+        endless = threading.Thread(target=search.over.wait)
+        endless.start()
+        search.running[endless] = None
+        search.start_trials = lambda _: None
+        self.assertEqual((search.run(threading.Event()), search.is_out_of_time), (shorter, True))
 
     def test_a_strike_follows_its_replica(self):
         lines = ["addReplica 1", "addReplica 2", "addReplica 3", "0 kill", "2 hold 1 after 2", "1 kill after 1"]
