@@ -77,7 +77,7 @@ impl<R: Rules> Commit<R> {
         if self.mode != Mode::Member
             && let Some(status) = self.statuses.get(&from).cloned()
         {
-            self.adopt_members(cx, &status);
+            self.remember_group(cx, &status);
         }
         self.ledger.store_state(cx, last.clone(), &playlist);
         self.when_durable(cx, Deferred::Replace(last, playlist));

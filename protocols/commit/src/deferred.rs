@@ -52,6 +52,22 @@ impl<R: Rules> Commit<R> {
         }
     }
 
+    /// Returns whether all written records are durable, and the playlist includes the last
+    /// decision. A decision is in the ledger's report at once, but reaches the playlist later.
+    fn is_settled(&self) -> bool {
+        let changes_playlist = |(_, action): &(u64, Deferred)| {
+            matches!(action, Deferred::Apply(_) | Deferred::Replace(..))
+        };
+        self.ledger.journal.is_durable() && !self.deferred.iter().any(changes_playlist)
+    }
+
+    /// Replaces a large log with a snapshot, if the state allows that now.
+    pub(crate) fn compact(&mut self, cx: &mut Cx<'_>) {
+        if self.is_settled() {
+            self.ledger.compact(cx);
+        }
+    }
+
     pub(crate) fn run(&mut self, cx: &mut Cx<'_>, action: Deferred) {
         match action {
             Deferred::Send {
@@ -64,10 +80,8 @@ impl<R: Rules> Commit<R> {
                     self.crash_after_sending(cx);
                 }
             }
-            // These messages describe the current state, so wait for records written since, too.
-            Deferred::SendStatus(_) | Deferred::SendState(..)
-                if !self.ledger.journal.is_durable() =>
-            {
+            // These messages describe the current state, so wait for changes made since, too.
+            Deferred::SendStatus(_) | Deferred::SendState(..) if !self.is_settled() => {
                 self.deferred
                     .push_back((self.ledger.journal.last_record(), action));
             }
@@ -98,7 +112,7 @@ impl<R: Rules> Commit<R> {
                     self.ledger.playlist.apply(&decision);
                     cx.emit(CommitEvent::Decided { decision });
                 }
-                self.ledger.compact(cx);
+                self.compact(cx);
             }
             Deferred::Replace(last, playlist) => {
                 self.ledger.playlist = playlist;

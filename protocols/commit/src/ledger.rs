@@ -28,7 +28,7 @@ pub(crate) struct Ledger {
     pub(crate) playlist: Playlist,
     /// The last decided round and the pending one, whether or not they are durable yet.
     pub(crate) report: Report,
-    /// The last membership that this server stored: Skeen's UP set.
+    /// The servers in this server's last `up` record.
     pub(crate) up: Servers,
     /// The rank at which `up` was stored; `None` if this server has never stored a membership.
     pub(crate) up_as_of: Option<Rank>,
@@ -129,11 +129,10 @@ impl Ledger {
         self.journal.store_snapshot(cx, &records);
     }
 
-    /// Stores a snapshot of the playlist if the log has grown large, no round is undecided, and all
-    /// written records are durable.
+    /// Stores a snapshot of the playlist if the log has grown large and no round is undecided. The
+    /// playlist must include the last decision.
     pub(crate) fn compact(&mut self, cx: &mut Context<'_, CommitEvent>) {
-        let idle = self.report.pending.is_none() && self.journal.is_durable();
-        if idle && self.journal.needs_snapshot(self.playlist.cost()) {
+        if self.report.pending.is_none() && self.journal.needs_snapshot(self.playlist.cost()) {
             let playlist = core::mem::take(&mut self.playlist);
             self.write_state(cx, &playlist);
             self.playlist = playlist;

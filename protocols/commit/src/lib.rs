@@ -63,16 +63,12 @@
 //! A restarted server reports the state of its log, and takes no part until the coordinator has
 //! brought it up to date.
 //!
-//! After a total failure, nothing is decided until the server that failed last is back (Skeen,
-//! "Determining the Last Process to Fail", 1985; BHG 7.5.3). Each server logs its *UP set*, the
-//! servers that it last knew to be up, and recovery waits for all servers in the intersection of
-//! these sets. Only the sets with the highest rank count, because servers can be admitted while
-//! others are down.
-//!
-//! The coordinator of that rank is in all of those sets, so no server can have continued without
-//! it. It applies the termination rules to the recovered logs, continues alone, and then admits the
-//! others. While recovery is blocked, one server presents itself to its clients as the coordinator,
-//! and queues their requests.
+//! After a total failure, nothing is decided until the server that failed last is back. Each
+//! coordinator logs an *UP set*, the servers that it last knew to be up. The coordinator of the
+//! highest rank waits for the servers in its set, applies the termination rules to their logs,
+//! continues alone, and then admits the others. `up_sets.rs` explains why no server can have
+//! continued without it. While recovery is blocked, one server presents itself to its clients as
+//! the coordinator, and queues their requests.
 //!
 //! # Guarantees
 //! As long as servers fail only by crashing and no live server is suspected, no two members decide
@@ -135,6 +131,7 @@ mod servers;
 mod step;
 mod termination;
 mod transaction;
+mod up_sets;
 mod words;
 
 pub use chatroom_core::*;
@@ -542,7 +539,7 @@ impl<R: Rules> Protocol for Commit<R> {
         }
         // Members that come and go store records too, even if nothing is ever decided.
         if self.deferred.is_empty() && !self.crashing {
-            self.ledger.compact(cx);
+            self.compact(cx);
         }
     }
 

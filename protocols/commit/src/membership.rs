@@ -89,83 +89,6 @@ impl<R: Rules> Commit<R> {
         self.mode == Mode::Member || led && !self.missing().is_empty()
     }
 
-    /// After a total failure, returns the servers that are not back, one of which may have failed
-    /// last.
-    pub(crate) fn missing(&self) -> Servers {
-        let last = self.last_to_fail().map(|(_, last)| last);
-        let back = |&server: &u32| server != self.id && !self.statuses.contains_key(&server);
-        last.unwrap_or_default().iter().filter(back).collect()
-    }
-
-    /// After a total failure, returns the coordinator that must resume, and the servers that may
-    /// have failed last.
-    ///
-    /// Each server stores an UP set: the members that it last knew to be up. The candidates are the
-    /// intersection of the sets with the highest rank, because each of those contains the last
-    /// server to fail or the server that admitted it. Sets of lower rank lack the servers admitted
-    /// since.
-    ///
-    /// If any absent server has stored a still higher rank, then so has one of the candidates, so
-    /// waiting for them reveals it. A rank's coordinator is in every UP set of that rank, so it can
-    /// safely resume at a higher one.
-    fn last_to_fail(&self) -> Option<(u32, Servers)> {
-        if self.has_injected_bug(Defect::FirstBackDecides) {
-            return None;
-        }
-        let own = &self.ledger;
-        let own = (
-            own.report.may_have_decided(),
-            own.grid,
-            own.up_as_of,
-            &own.up,
-        );
-        let sets = self.statuses.values();
-        let sets = sets.map(|status| {
-            (
-                status.report.may_have_decided(),
-                status.grid,
-                status.up_as_of,
-                &status.up,
-            )
-        });
-        let sets: Vec<_> = sets.chain([own]).collect();
-        let decided = sets.iter().filter(|(decided, ..)| *decided);
-        let decided: Vec<_> = decided.filter_map(|(_, grid, ..)| *grid).collect();
-        // For each independently formed group: its highest rank, and the intersection of the UP
-        // sets of that rank.
-        let mut grids = BTreeMap::new();
-        for &(_, grid, as_of, up) in &sets {
-            let (Some(grid), Some(as_of)) = (grid, as_of) else {
-                continue;
-            };
-            // A group that has decided nothing does not count if another one has.
-            if !decided.is_empty() && !decided.contains(&grid) {
-                continue;
-            }
-            let (latest, last) = grids.entry(grid).or_insert_with(|| (as_of, up.clone()));
-            if as_of > *latest {
-                *latest = as_of;
-                *last = up.clone();
-            } else if as_of == *latest {
-                *last = last.intersection(up);
-            }
-        }
-        let latest = grids.values().map(|(latest, _)| *latest).max()?;
-        let next = latest.coordinator(self.servers);
-        let its_grid = if next == self.id {
-            Some(self.ledger.grid)
-        } else {
-            self.statuses.get(&next).map(|status| status.grid)
-        };
-        // If that coordinator has lost its disk, any server may know the most, so wait for all.
-        if its_grid.is_some_and(|grid| grid.is_none_or(|grid| !grids.contains_key(&grid))) {
-            return Some((next, (0..self.servers).collect()));
-        }
-        // Each group may have decided something that no server here knows.
-        let last = grids.values().flat_map(|(_, last)| last.iter()).collect();
-        Some((next, last))
-    }
-
     /// Handles a new connection to a peer.
     pub(crate) fn handle_peer_up(&mut self, cx: &mut Cx<'_>, peer: u32) {
         // Members admit a server only if they know which servers it is linked with.
@@ -337,25 +260,18 @@ impl<R: Rules> Commit<R> {
                 }
                 return;
             }
-            // Every UP set must contain the coordinator of its rank: see `last_to_fail`.
-            let removed = |rank: &Rank| {
-                self.ledger.up.contains(peer) && rank.coordinator(self.servers) != peer
-            };
-            if let Some(rank) = self.ledger.up_as_of.filter(removed) {
-                let up = self.ledger.up.without(peer);
-                self.ledger.store_up(cx, rank, up);
-            }
+            self.remove_from_up_set(cx, peer);
             if !self.is_coordinator() {
                 // The coordinator may not know yet that the dead server handed it the role.
                 self.when_durable(cx, Deferred::SendStatus(self.coordinator()));
             }
         } else {
-            // Remember the peer's membership: all servers that know its decisions may now be down.
+            // All servers that know the peer's decisions may now be down.
             if let Some(status) = status
                 && status.report.may_have_decided()
                 && !self.ledger.report.may_have_decided()
             {
-                self.adopt_members(cx, &status);
+                self.remember_group(cx, &status);
             }
             self.when_durable(cx, Deferred::SendStatus(None));
         }
@@ -384,24 +300,6 @@ impl<R: Rules> Commit<R> {
                 self.seek_membership(cx);
             }
             Kind::Admit { .. } => self.admit_again(cx),
-        }
-    }
-
-    /// Stores the membership in a peer's status if it is newer than this server's, or if the peer
-    /// is from another group and only the peer may have decided something. If those members all
-    /// crash before this server has joined, it then waits for them instead of continuing without
-    /// their decisions.
-    pub(crate) fn adopt_members(&mut self, cx: &mut Cx<'_>, status: &Status) {
-        // Ranks of different groups are not comparable; prefer the group that has decided
-        // something.
-        let replaces_grid = status.grid != self.ledger.grid
-            && status.report.may_have_decided()
-            && !self.ledger.report.may_have_decided();
-        if let Some(as_of) = status.up_as_of
-            && (Some(as_of) > self.ledger.up_as_of || replaces_grid)
-        {
-            self.ledger.grid = status.grid;
-            self.ledger.store_up(cx, as_of, status.up.clone());
         }
     }
 

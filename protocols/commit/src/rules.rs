@@ -22,6 +22,8 @@ chatroom_core::defects! {
     OthersUncertain "others-uncertain",
     /// After a total failure, servers go on without the last one to fail.
     FirstBackDecides "first-back-decides",
+    /// Recovery relies on the UP set of a server that only heard of the members.
+    HearsayTrusted "hearsay-trusted",
     /// A server that comes back becomes a member without catching up.
     NotCaughtUp "not-caught-up",
     /// New members take part before all servers have stored the member set.

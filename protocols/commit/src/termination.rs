@@ -78,10 +78,13 @@ impl<R: Rules> Commit<R> {
         let rank = work.rank;
         work.reports.insert(self.id, own.clone());
         if kind == Kind::Elect && self.ledger.up_as_of != Some(rank) {
-            // Store the membership under the new term. Recovery from a total failure must ignore
-            // those of earlier terms, whose members may have died unnoticed. All live members know
-            // the new term by now, so none continues in a lower one.
+            // Recovery from a total failure must ignore the logs of members that have died since
+            // the last UP set, so nothing is decided until the new one is durable. All live members
+            // know the new term by now, so none continues in a lower one.
+            work.step = Step::CatchUp;
+            work.waiting = [self.id].into_iter().collect();
             self.ledger.store_up(cx, rank, self.members.clone());
+            return self.when_durable(cx, Deferred::FinishLocalStep(rank, Step::CatchUp));
         }
         // Active members are ahead of any server that comes back.
         let best = match kind {
@@ -191,8 +194,8 @@ impl<R: Rules> Commit<R> {
         let servers = work.servers.clone();
         work.step = Step::Install;
         work.waiting = servers.clone();
-        // Store the membership here first, as `last_to_fail` assumes. Otherwise this server could
-        // restart and use the same rank for a different membership.
+        // Store the UP set here first. Otherwise this server could restart and use the same rank
+        // for a different membership.
         self.ledger.store_up(cx, rank, servers.clone());
         let grid = self.ledger.grid.unwrap_or(rank);
         for server in servers.without(self.id).iter() {
@@ -276,11 +279,6 @@ impl<R: Rules> Commit<R> {
         self.mode = Mode::Member;
         self.grace = None;
         self.installing = None;
-        if let Some(rank) = self.ledger.rank
-            && self.ledger.up != self.members
-        {
-            self.ledger.store_up(cx, rank, self.members.clone());
-        }
         let members = self.members.clone();
         cx.emit(CommitEvent::Member { members });
         if self

@@ -5,6 +5,7 @@
 
 use super::generate::{LAST, LAST_REQUEST};
 use super::taint::Taint;
+use super::up_sets::UpSets;
 use crate::monitor::{CommitDecoder, Monitor};
 use crate::slow;
 use chatroom_commit::{
@@ -115,6 +116,25 @@ impl Replica for PaxosCommit<Broken> {
     }
 }
 
+/// Returns whether three-phase commit is designed for a change: whether it is a crash, a stall that
+/// counts as one, or no fault at all.
+const fn is_tolerated(change: &Change) -> bool {
+    matches!(
+        change,
+        Change::Start(_)
+            | Change::Kill(..)
+            | Change::Disk(
+                _,
+                DiskFault::PowerCut | DiskFault::Slow(_) | DiskFault::Hang(_)
+            )
+            | Change::Open(..)
+            | Change::Say(..)
+            | Change::Finish(_)
+            | Change::Leave(_)
+            | Change::Heal
+    )
+}
+
 /// A decision, with the server that made it and the step at which it did.
 #[derive(Clone, Debug)]
 struct SeenDecision {
@@ -189,6 +209,8 @@ pub struct Judge {
     /// The time of the last decision.
     last_decision: Instant,
     monitor: Option<Monitor<CommitDecoder>>,
+    /// The monitor of three-phase commit.
+    up_sets: Option<UpSets>,
     sometimes: Sometimes,
 }
 
@@ -198,7 +220,6 @@ impl Judge {
     /// concurrently.
     #[must_use]
     pub fn new(plan: &Plan, faults: Option<u32>, pipelined: bool) -> Self {
-        let any = |is: fn(&Change) -> bool| plan.events.iter().any(|event| is(&event.change));
         let mut sometimes = Sometimes::new();
         for name in [
             "aborted",
@@ -221,22 +242,7 @@ impl Judge {
                 sometimes.expect("round partly committed");
             }
         }
-        let crashes_only = !any(|change| {
-            !matches!(
-                change,
-                Change::Start(_)
-                    | Change::Kill(..)
-                    | Change::Disk(
-                        _,
-                        DiskFault::PowerCut | DiskFault::Slow(_) | DiskFault::Hang(_)
-                    )
-                    | Change::Open(..)
-                    | Change::Say(..)
-                    | Change::Finish(_)
-                    | Change::Leave(_)
-                    | Change::Heal
-            )
-        });
+        let crashes_only = plan.events.iter().all(|event| is_tolerated(&event.change));
         // Three-phase commit treats a server as failed if its disk takes longer than the suspicion
         // timeout.
         let suspicion = slow::times(plan).suspicion;
@@ -275,6 +281,7 @@ impl Judge {
             unsettled: false,
             last_decision: Instant::ZERO,
             monitor: None,
+            up_sets: faults.is_none().then(|| UpSets::new(plan.hosts)),
             sometimes,
         }
     }
@@ -582,6 +589,14 @@ impl<P: Replica> LineObserver<Node<P>> for Judge {
         event: &Event<'_, NodeEvent>,
     ) -> Result<(), Violation> {
         self.check_event(context, event)?;
+        if let Some(up_sets) = &mut self.up_sets {
+            if matches!(event, Event::Change { change } if !is_tolerated(change)) && up_sets.stop()
+            {
+                self.sometimes
+                    .hit("exempt: UP sets, after a fault other than a crash");
+            }
+            up_sets.observe(context, event)?;
+        }
         match &mut self.monitor {
             Some(monitor) => monitor.observe(context, event, &mut self.sometimes),
             None => Ok(()),

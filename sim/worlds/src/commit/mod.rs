@@ -15,6 +15,7 @@ mod checker;
 mod explored;
 mod generate;
 mod taint;
+mod up_sets;
 
 pub use chatroom_commit::Defect;
 pub use checker::{

@@ -19,7 +19,7 @@ mod group;
 mod history;
 mod log;
 mod quorums;
-mod wire;
+pub(crate) mod wire;
 
 pub(crate) use agents::AgentsDecoder;
 pub(crate) use commit::CommitDecoder;

@@ -4,13 +4,13 @@ use std::ops::Range;
 
 /// One direction of a link.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Stream {
+pub(crate) struct Stream {
     unfinished: Vec<u8>,
 }
 
 impl Stream {
     /// Calls `handle` with the body of each protocol message that `bytes` complete.
-    pub(super) fn push(&mut self, bytes: &[u8], mut handle: impl FnMut(&[u8])) {
+    pub(crate) fn push(&mut self, bytes: &[u8], mut handle: impl FnMut(&[u8])) {
         self.unfinished.extend_from_slice(bytes);
         if !bytes.contains(&b'\n') {
             return;
@@ -53,10 +53,10 @@ fn number(digits: &[u8]) -> Option<u64> {
 }
 
 /// The unread, space-separated fields of a message or record.
-pub(super) struct Fields<'a>(pub(super) &'a [u8]);
+pub(crate) struct Fields<'a>(pub(crate) &'a [u8]);
 
 impl<'a> Fields<'a> {
-    pub(super) fn word(&mut self) -> &'a [u8] {
+    pub(crate) fn word(&mut self) -> &'a [u8] {
         let (word, rest) = split_once(self.0, b' ').unwrap_or((self.0, &[]));
         self.0 = rest;
         word
@@ -67,7 +67,7 @@ impl<'a> Fields<'a> {
     }
 
     /// Reads `NUMBER.NUMBER`.
-    pub(super) fn pair(&mut self) -> Option<(u64, u64)> {
+    pub(crate) fn pair(&mut self) -> Option<(u64, u64)> {
         let (first, second) = split_once(self.word(), b'.')?;
         number(first).zip(number(second))
     }
