@@ -14,6 +14,8 @@
 //! | `edit FILE OLD NEW` | nothing: it replaces a text in a file |
 //! | `run ARGUMENTS STATUS PART…` | the command exits with this status, and prints these parts |
 //! | `script ARGUMENTS FILE STATUS PART…` | the same for a command that reads this file |
+//! | `adopt SUBMISSION CASES VERDICTS SETTINGS` | nothing: it moves saved verdicts to this copy of the submission |
+//! | `rows FILE ROWS` | the CSV file has these rows, which may have more columns |
 //! | `table GRID VERSION` | all servers reach this version of the agents' table |
 //! | `kill SERVER` | the server was still running |
 //! | `box ARGUMENTS [LINE, REPLY]…` | a box of GoOvid prints these replies at its terminal |
@@ -148,7 +150,8 @@ impl Sample {
             }
             "run" => {
                 let mut arguments = word(&step[1]).replace(" 10000", " 127.0.0.1:10000");
-                if arguments.starts_with("restore") && !arguments.contains("--") {
+                let is_client = arguments.starts_with("restore") || arguments.starts_with("entity");
+                if is_client && !arguments.contains("--") {
                     arguments += " --server 127.0.0.1:10000";
                 }
                 check_output(&mut self.command(&arguments), &fields[2..], context);
@@ -158,6 +161,11 @@ impl Sample {
                 command.env("CHATROOM_HOST", self.host.to_string());
                 command.stdin(File::open(self.folder.join(word(&step[2]))).unwrap());
                 check_output(&mut command, &fields[3..], context);
+            }
+            "adopt" | "rows" => {
+                let mut python = command("python3");
+                python.args(["-Sc", include_str!("marks.py"), &step.to_string()]);
+                check_output(python.current_dir(&*self.folder), &[0.into()], context);
             }
             "table" => {
                 let mut status = self.command(&format!("status --json --grid {}", word(&step[1])));
@@ -257,4 +265,9 @@ fn stored_files_of_b91f4b6_open_whole() {
 #[test]
 fn stored_files_of_da9498a_open_whole() {
     assert_eq!(check_each("da9498a", check_with_processes), 4);
+}
+
+#[test]
+fn stored_files_of_fa29899f_open_whole() {
+    assert_eq!(check_each("fa29899f", check_with_processes), 7);
 }

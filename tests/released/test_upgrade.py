@@ -129,3 +129,12 @@ class TestFromB91f4b6(TestFrom2b7bf95):
 
 class TestFromDa9498a(TestFrom2b7bf95):
     commit = "da9498a"
+
+
+class TestFromFa29899f(TestFrom2b7bf95):
+    commit = "fa29899f"
+
+    def go_back(self):
+        """This release has the current format, so it must read what the new program has stored."""
+        for number in range(3):
+            self.grid.serve(number, self.old)

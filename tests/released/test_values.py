@@ -21,6 +21,7 @@ if not importlib.util.find_spec("pydantic"):
 from tests.released import value_programs
 
 SEEDS = int(os.environ.get("VALUE_SEEDS", "300"))
+RELEASES = ("b91f4b6", "da9498a", "fa29899f")
 ERROR = "error"
 
 
@@ -91,12 +92,13 @@ class Values(unittest.TestCase):
     @classmethod
     def setUpClass(cls):
         with tempfile.TemporaryDirectory() as folder:
-            cls.older, cls.newer = (run(package(commit, Path(folder) / commit)) for commit in ("b91f4b6", "da9498a"))
+            cls.released = [run(package(commit, Path(folder) / commit)) for commit in RELEASES]
         cls.ours = run(str(ROOT / "cli/python"))
 
     def programs(self):
-        for seed, outcomes in enumerate(zip(self.older, self.newer, self.ours)):
-            yield seed, value_programs.describe(seed), *map(value_of, outcomes), outcomes[-1]
+        for older, newer in zip(self.released, self.released[1:]):
+            for seed, outcomes in enumerate(zip(older, newer, self.ours)):
+                yield seed, value_programs.describe(seed), *map(value_of, outcomes), outcomes[-1]
 
     def test_each_difference_corrects_a_wrong_result_or_follows_a_release(self):
         for seed, program, older, newer, ours, outcome in self.programs():
