@@ -154,6 +154,8 @@ mod service_event;
 mod services;
 mod slots;
 mod timers;
+#[doc(hidden)]
+pub mod units;
 mod volumes;
 mod warning;
 mod wire;

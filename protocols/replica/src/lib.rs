@@ -43,13 +43,13 @@ pub mod subscriptions;
 #[doc(hidden)]
 pub mod transfer;
 #[doc(hidden)]
-pub mod units;
 #[doc(hidden)]
 pub mod usage;
 #[doc(hidden)]
 pub mod watches;
 
 #[doc(inline)]
+pub use chatroom_core::units;
 pub use sessions::Sessions;
 #[doc(inline)]
 pub use state_machine::{Answer, Consistency, Origin, Reply, Request, StateMachine};
