@@ -47,9 +47,13 @@ impl<R: Rules> Commit<R> {
         if self.deferred.is_empty() && self.ledger.journal.is_durable() {
             self.run(cx, action);
         } else {
-            self.deferred
-                .push_back((self.ledger.journal.last_record(), action));
+            self.defer(action);
         }
+    }
+
+    fn defer(&mut self, action: Deferred) {
+        let last = self.ledger.journal.last_record();
+        self.deferred.push_back((last, action));
     }
 
     /// Returns whether all written records are durable, and the playlist includes the last
@@ -81,10 +85,8 @@ impl<R: Rules> Commit<R> {
                 }
             }
             // These messages describe the current state, so wait for changes made since, too.
-            Deferred::SendStatus(_) | Deferred::SendState(..) if !self.is_settled() => {
-                self.deferred
-                    .push_back((self.ledger.journal.last_record(), action));
-            }
+            Deferred::SendStatus(_) if !self.ledger.journal.is_durable() => self.defer(action),
+            Deferred::SendState(..) if !self.is_settled() => self.defer(action),
             Deferred::SendStatus(to) => {
                 let status = Message::Status(self.status(cx));
                 match to {
@@ -93,6 +95,11 @@ impl<R: Rules> Commit<R> {
                 }
             }
             Deferred::SendState(to, rank) => {
+                if rank.coordinator(self.servers) == self.id {
+                    // A joining server stores the group with the playlist, and needs a status for
+                    // that. A coordinator that pulls the playlist has one already.
+                    self.send(cx, to, &Message::Status(self.status(cx)));
+                }
                 let last = self.ledger.report.last.clone();
                 self.send(cx, to, &Message::State(rank, last));
                 for (song, url) in self.ledger.playlist.iter() {

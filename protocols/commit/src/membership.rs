@@ -433,9 +433,10 @@ impl<R: Rules> Commit<R> {
         // A new group that has decided nothing must not replace the playlist of an earlier one: it
         // dissolves, and the rules for a total failure apply.
         let earlier = |status: &Status| {
-            status.mode != Mode::Member
-                && status.report.may_have_decided()
-                && status.grid != self.ledger.grid
+            // A server that lost its disk may form a group with the id of its former one.
+            let is_other =
+                status.grid != self.ledger.grid || status.up_as_of > self.ledger.up_as_of;
+            status.mode != Mode::Member && status.report.may_have_decided() && is_other
         };
         if !self.ledger.report.may_have_decided()
             && (self.statuses.values().any(earlier) || !self.missing().is_empty())

@@ -10,12 +10,15 @@
 //! 2. **Of two consecutive stored ranks of a group, the later one's coordinator is in the earlier
 //!    one's UP set.** It is either the same server, or a member that outlived it or got the role
 //!    from it.
-//! 3. **A coordinator begins and decides transactions only once an UP set of its term is durable**,
-//!    and commits only once every participant in that set has the pre-commit.
+//! 3. **A coordinator involves others in a transaction only once an UP set of its term is
+//!    durable**, and commits only once every participant in that set has the pre-commit. A
+//!    recovering coordinator decides alone, and its decision counts once it is durable.
 //!
 //! Suppose that a rank's coordinator and all of its UP set are back, and none has stored a higher
 //! rank. By rule 2 no other server has either, so by rule 3 nothing was decided in a later term,
 //! and the logs of that set yield every decision. The coordinator can therefore resume.
+//!
+//! A server without an `up` record considers itself new, so a copied playlist always follows one.
 //!
 //! The simulator monitors the stored records and the messages for these rules.
 
@@ -94,6 +97,13 @@ impl<R: Rules> Commit<R> {
                 (*latest, *up) = (rank, log.up);
             }
         }
+        // A group is over if it had decided nothing when its coordinator joined another one.
+        grids.retain(|grid, (rank, _)| {
+            let has_moved = |log: &Log<'_>| {
+                log.server == rank.coordinator(self.servers) && log.up_as_of > Some(*rank)
+            };
+            decided.contains(grid) || !logs.iter().any(has_moved)
+        });
         let latest = grids.values().map(|(latest, _)| *latest).max()?;
         let next = latest.coordinator(self.servers);
         // If that coordinator has lost its disk, any server may know the most, so wait for all.

@@ -19,21 +19,27 @@ const LOG: VolumeId = VolumeId(0);
 /// A term, and a counter within it.
 type Rank = (u64, u64);
 
-/// An `up` record.
 #[derive(Debug)]
-struct Record {
-    rank: Rank,
-    servers: BTreeSet<u16>,
-    /// The rank at which the group was formed.
-    group: Rank,
+enum Record {
+    /// `group` is the rank at which the group was formed.
+    Up {
+        rank: Rank,
+        servers: BTreeSet<u16>,
+        group: Rank,
+    },
+    /// A whole playlist.
+    State,
 }
 
 impl Record {
     fn parse(bytes: &[u8]) -> Option<Self> {
+        if bytes.starts_with(b"state ") {
+            return Some(Self::State);
+        }
         let mut fields = Fields(bytes.strip_prefix(b"up ")?);
         let rank = fields.pair()?;
         let ids = str::from_utf8(fields.word()).ok()?.split(',');
-        Some(Self {
+        Some(Self::Up {
             rank,
             servers: ids.map(|id| id.parse().ok()).collect::<Option<_>>()?,
             group: fields.pair()?,
@@ -53,6 +59,8 @@ pub(super) struct UpSets {
     hosts: u16,
     /// The durable UP sets, by group and rank.
     groups: BTreeMap<Rank, BTreeMap<Rank, UpSet>>,
+    /// The hosts that have an `up` record.
+    in_a_group: BTreeSet<Host>,
     /// The records in each host's current sync.
     syncing: BTreeMap<Host, Vec<Record>>,
     /// The open connections between servers, by sender and link.
@@ -150,12 +158,22 @@ impl UpSets {
         }
     }
 
-    /// Checks rules 1 and 2.
+    /// Checks rules 1 and 2, and that a playlist follows an `up` record.
     fn check_record(&mut self, step: u64, host: Host, record: Record) -> Result<(), Violation> {
-        let Record { rank, servers, .. } = record;
+        let Record::Up {
+            rank,
+            servers,
+            group,
+        } = record
+        else {
+            return Violation::unless(self.in_a_group.contains(&host), UP_SETS, [step], || {
+                format!("server {host} stored a playlist without its group")
+            });
+        };
+        self.in_a_group.insert(host);
         let coordinator = |(term, _): Rank| (term % u64::from(self.hosts)) as u16;
         let name = |(term, number): Rank| format!("rank {term}.{number}");
-        let ranks = self.groups.entry(record.group).or_default();
+        let ranks = self.groups.entry(group).or_default();
         let known = ranks.get(&rank);
         if host.0 != coordinator(rank) {
             let is_copy = known.is_some_and(|up| servers.is_superset(&up.servers));
