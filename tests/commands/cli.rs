@@ -485,9 +485,15 @@ fn mistakes_in_a_lab_script_are_named_with_their_lines() {
     let ran = run(&format!("sim script --print {script}"));
     assert_eq!(
         text(&ran.stderr),
-        "Invalid command: 0\u{a0}alive\n  line 2 (the line contains U+00A0)\n\
-         Invalid command: 0 start\n  line 4: did you mean `0 start N PORT`?\n\
-         Invalid Response: error the line is not UTF-8\n  line 3\n"
+        format!(
+            "Invalid command: 0\u{a0}alive\n  line 2 of {script} (the line contains U+00A0): \
+             expected `sleep MS`, `exit`, or an id and one of start, get, alive, broadcast, crash, \
+             pause, resume, cut, heal, kill, hold, release, stranger, flood\n\
+             Invalid command: 0 start\n  line 4 of {script}: \
+             expected `ID start N PORT`, with N from 1\n\
+             Invalid Response: error the line is not UTF-8\n  line 3 of {script}: \
+             expected a request that the server accepts\n"
+        )
     );
     assert_eq!(ran.status.code(), Some(1));
     let missing = run(&format!("sim script {script}"));
@@ -559,7 +565,9 @@ fn an_empty_simulation_is_an_error() {
     let script = concat!(env!("CARGO_TARGET_TMPDIR"), "/too-large.input");
     std::fs::write(script, "0 start 2000 10000\n").unwrap();
     let printed = run(&format!("sim script --print {script}"));
-    let said = "Master or testcase error!\n  line 1\n";
+    let said = format!(
+        "Master or testcase error!\n  line 1 of {script}: expected a grid of at most 1024 servers\n"
+    );
     assert_eq!(text(&printed.stderr), said);
     assert_eq!(printed.status.code(), Some(1));
 }

@@ -1,5 +1,10 @@
 //! `chatroom sim script`: runs the lab's scripts on a simulated network.
 
+mod labs;
+#[cfg(test)]
+mod tests;
+mod verdict;
+
 use chatroom_cli::failure::Failure;
 use chatroom_cli::input;
 use chatroom_cli::output::{print, print_error, print_line, shell_path};
@@ -7,7 +12,7 @@ use chatroom_cli::output_format::OutputFormat;
 use chatroom_cli::sim::{range, write_error};
 use chatroom_sim::plan::MAX_TEXT;
 use chatroom_sim::view::Page;
-use chatroom_worlds::chat::script::{ErrorKind, Printed, ScriptError};
+use chatroom_worlds::chat::script::{Printed, ScriptError};
 use chatroom_worlds::chat::{delivery, script};
 use clap::Args;
 use std::fs;
@@ -15,15 +20,19 @@ use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use verdict::Expected;
 
 /// Run scripts for `chatroom master`, in simulated time.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
+Scripts of the chat lab can use every command of the master, including faults such as `cut`, `pause`, `kill` and \
+`hold`. A line that cannot be run fails its script, unless NAME.errors lists the error.
+
 EXAMPLE
     Run every lab script with a hundred network seeds each:
 
         chatroom lab course
-        chatroom sim script --seeds 0..100 course/tests/*.input
+        chatroom sim script --seeds 0..100 course/tests/*.input course/tests/failures/*.input
 
     Draw one script's run, and save it as a plan to edit and replay:
 
@@ -31,7 +40,7 @@ EXAMPLE
 
 EXIT STATUS
     0  every output was as expected; with --print, --output or --format, no error was reported
-    1  a script failed, or a file could not be read
+    1  a script failed or belongs to another lab, or a file could not be read
     2  the command line is wrong")]
 pub(super) struct Script {
     /// The scripts. The output of NAME.input is compared with NAME.output in the same directory.
@@ -52,55 +61,52 @@ pub(super) struct Script {
     format: Option<OutputFormat>,
 }
 
-/// The commands for a server, and what follows each.
-const USAGE: [(&str, &str); 5] = [
-    ("start", " N PORT"),
-    ("get", ""),
-    ("alive", ""),
-    ("broadcast", " TEXT"),
-    ("crash", ""),
-];
-
-/// Returns what may have been meant by an invalid command, for an error.
-fn suggestion(line: &str) -> Option<String> {
-    let mut words = line.split_ascii_whitespace();
-    let id = words.next()?;
-    let verb = words.next()?;
-    let (_, arguments) = USAGE.iter().find(|(known, _)| *known == verb)?;
-    Some(format!(": did you mean `{id} {verb}{arguments}`?"))
-}
-
 /// Reads a script or its output.
 fn read(path: &Path) -> io::Result<Vec<u8>> {
     input::read(path, MAX_TEXT).map(input::utf8)
 }
 
-/// Returns the lines of an output. Line ends, and blanks before them, depend on the editor.
-fn lines(output: &[u8]) -> impl Iterator<Item = &[u8]> {
-    let lines = output.trim_ascii().split(|byte| *byte == b'\n');
-    lines.map(<[u8]>::trim_ascii_end)
+fn unreadable(path: &Path, error: &io::Error, hint: &str) -> Failure {
+    Failure::denied(format!("cannot read {}: {error}", path.display()), hint)
+}
+
+/// Reads a script, which must be of the chat lab.
+fn read_script(path: &Path) -> Result<Vec<u8>, Failure> {
+    let hint = "give files NAME.input; `chatroom lab DIR` writes some to DIR/tests";
+    let text = read(path).map_err(|e| unreadable(path, &e, hint))?;
+    match labs::lab_of(&String::from_utf8_lossy(&text)) {
+        "chat" => Ok(text),
+        lab => Err(Failure::denied(
+            format!(
+                "{} is a script of the {lab} lab: expected one of the chat lab",
+                path.display()
+            ),
+            format!(
+                "`chatroom grade {}` runs it on real servers",
+                shell_path(path)
+            ),
+        )),
+    }
+}
+
+/// Reads the files beside a script that say what it should print.
+fn read_expected(script: &Path) -> Result<Expected, Failure> {
+    let hint = "with --print the script needs no expected output";
+    let [output, errors] = ["output", "errors"].map(|ending| script.with_extension(ending));
+    Ok(Expected {
+        output: read(&output).map_err(|e| unreadable(&output, &e, hint))?,
+        errors: match read(&errors) {
+            Err(e) if e.kind() == io::ErrorKind::NotFound => Vec::new(),
+            read => read.map_err(|e| unreadable(&errors, &e, hint))?,
+        },
+    })
 }
 
 /// Prints the errors in a script, each with its line.
-fn print_errors(script: &[u8], printed: &Printed, errors: &[ScriptError]) {
-    for (text, error) in printed
-        .errors
-        .split_inclusive(|byte| *byte == b'\n')
-        .zip(errors)
-    {
-        print_error(text);
-        let number = error.line;
-        let line = script.split(|byte| *byte == b'\n').nth(number - 1);
-        let line = String::from_utf8_lossy(line.unwrap_or_default());
-        let hint = if error.kind == ErrorKind::InvalidResponse {
-            String::new()
-        } else {
-            input::odd_character(&line)
-        };
-        let is_command = error.kind == ErrorKind::InvalidCommand && hint.is_empty();
-        let meant = is_command.then(|| suggestion(&line)).flatten();
-        let hint = meant.unwrap_or(hint);
-        print_error(format!("  line {number}{hint}\n").as_bytes());
+fn print_errors(path: &Path, script: &[u8], printed: &Printed, errors: &[ScriptError]) {
+    for (message, error) in printed.errors.split(|byte| *byte == b'\n').zip(errors) {
+        let place = verdict::explain(path, script, error);
+        print_error(&[message, b"\n  ", place.as_bytes(), b"\n"].concat());
     }
 }
 
@@ -122,15 +128,15 @@ impl Script {
             return Err(Failure::denied(found, &hint));
         }
         let shown = path.display();
-        let text = read(path).map_err(|e| {
-            Failure::denied(
-                format!("cannot read {shown}: {e}"),
-                "give a file NAME.input",
-            )
-        })?;
+        let text = read_script(path)?;
         let drawn = script::record(&text, self.seeds.start);
         let printed = &drawn.printed;
-        print_errors(&text, printed, &script::diagnose(&text, self.seeds.start).1);
+        print_errors(
+            path,
+            &text,
+            printed,
+            &script::diagnose(&text, self.seeds.start).1,
+        );
         if let Some(output) = &self.output {
             if let [least, .., most] = drawn.sizes[..] {
                 return Err(Failure::denied(
@@ -176,45 +182,43 @@ impl Script {
         let mut passed = 0_u64;
         let mut failed = 0_u64;
         for path in &self.files {
-            let unread = |path: &Path, hint: &str, e| {
-                Failure::denied(format!("cannot read {}: {e}", path.display()), hint)
-            };
-            let hint = "give files NAME.input; `chatroom lab DIR` writes some to DIR/tests";
-            let text = read(path).map_err(|e| unread(path, hint, e))?;
+            let text = read_script(path)?;
             let name = path.file_stem().unwrap_or_default().to_string_lossy();
-            let beside = path.with_extension("output");
-            let expected = if self.print {
-                None
-            } else {
-                let hint = "with --print the script needs no expected output";
-                Some(read(&beside).map_err(|e| unread(&beside, hint, e))?)
-            };
+            let expected = (!self.print).then(|| read_expected(path)).transpose()?;
+            let mut last_details = Vec::new();
             for seed in self.seeds.clone() {
                 let (printed, errors) = script::diagnose(&text, seed);
                 let Some(expected) = &expected else {
                     print(&printed.output)?;
-                    print_errors(&text, &printed, &errors);
+                    print_errors(path, &text, &printed, &errors);
                     if !printed.errors.is_empty() || printed.violation.is_some() {
                         status = ExitCode::FAILURE;
                     }
                     continue;
                 };
-                let same = lines(&printed.output).eq(lines(expected));
-                if same && printed.violation.is_none() {
+                let (fault, details) = expected.judge(path, &text, &printed, &errors);
+                if let Some(fault) = fault {
+                    failed += 1;
+                    status = ExitCode::FAILURE;
+                    print_line(format_args!("{name} {fault} under seed {seed}"))?;
+                } else {
                     passed += 1;
+                }
+                // A mistake in the script is the same under every seed.
+                if details == last_details {
                     continue;
                 }
-                failed += 1;
-                status = ExitCode::FAILURE;
-                print_line(format_args!("{name} wrong under seed {seed}"))?;
-                if let Some(violation) = &printed.violation {
-                    print_line(format_args!("  {}: {}", violation.property, violation.text))?;
+                for line in &details {
+                    print_line(format_args!("  {line}"))?;
                 }
-                print_line(format_args!(
-                    "  chatroom sim script --print --seeds {seed}..{} {}",
-                    seed + 1,
-                    shell_path(path)
-                ))?;
+                last_details = details;
+                if fault.is_some() {
+                    print_line(format_args!(
+                        "  chatroom sim script --print --seeds {seed}..{} {}",
+                        seed + 1,
+                        shell_path(path)
+                    ))?;
+                }
             }
         }
         if !self.print {

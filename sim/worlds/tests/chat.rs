@@ -160,17 +160,23 @@ fn saved_plan_runs_like_its_seed() {
 
 #[test]
 fn lab_scripts_print_the_expected_output() {
-    let inputs = files(
-        &Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests"),
-        "input",
-    );
-    assert!(inputs.len() >= 50);
-    for input in inputs {
-        let text = fs::read(&input).expect("a script");
+    let tests = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests");
+    let [plain, faulty] = ["", "failures"].map(|folder| files(&tests.join(folder), "input"));
+    assert!(plain.len() >= 50 && faulty.len() >= 12);
+    let plain = plain.iter().map(|input| (input, 3));
+    for (input, seeds) in plain.chain(faulty.iter().map(|input| (input, 20))) {
+        let text = fs::read(input).expect("a script");
         let expected = fs::read(input.with_extension("output")).expect("its output");
-        for seed in 0..3 {
+        let has_errors = input.with_extension("errors").exists();
+        for seed in 0..seeds {
             let printed = script::run(&text, seed);
             assert_eq!(printed.violation, None, "{} under {seed}", input.display());
+            assert_eq!(
+                printed.errors.is_empty(),
+                !has_errors,
+                "{} under {seed}",
+                input.display()
+            );
             assert_eq!(
                 String::from_utf8_lossy(printed.output.trim_ascii()),
                 String::from_utf8_lossy(expected.trim_ascii()),

@@ -22,6 +22,7 @@ mod monitors;
 mod mutants;
 mod operated;
 mod paxos;
+mod scripts;
 mod services;
 mod teaching;
 mod view;

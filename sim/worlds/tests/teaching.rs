@@ -143,7 +143,11 @@ fn delivered(recorder: &Recorder) -> BTreeMap<String, Vec<String>> {
 fn script_saved_as_a_plan_runs_alike() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests");
     let mut saved = 0;
-    for entry in fs::read_dir(folder).expect("the folder is there") {
+    let folders = [folder.join("failures"), folder].map(fs::read_dir);
+    for entry in folders
+        .into_iter()
+        .flat_map(|folder| folder.expect("the folder is there"))
+    {
         let path = entry.expect("an entry").path();
         if path.extension().is_none_or(|ending| ending != "input") {
             continue;

@@ -3,17 +3,22 @@
 //! master.py is the *master*: the course's program that starts and crashes servers, and sends them
 //! a script's requests.
 
+mod command;
+mod faults;
+
 use super::{Grid, Setup, server};
 use chatroom_chat::{ChatEvent, ChatServer, Config, MASTERS, MAX_SERVERS, NodeEvent};
 use chatroom_machine::{Duration, Instant};
 use chatroom_sim::engine::{Engine, Spawn, World};
 use chatroom_sim::generate::Profile;
 use chatroom_sim::lines::{ByLine, LineObserver};
-use chatroom_sim::names::{Client, Host};
+use chatroom_sim::names::{Client, Host, Peer};
 use chatroom_sim::observer::{Context, Event, Observer, Violation};
-use chatroom_sim::plan::{Change, CrashMode, MAX_HOSTS, Plan, ScheduledChange};
+use chatroom_sim::plan::{Change, MAX_HOSTS, MAX_SAY, Plan, ScheduledChange};
 use chatroom_sim::random::Choice;
 use chatroom_sim::trace::Recorder;
+use command::{Command, Request};
+use faults::{Death, Faults};
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -31,8 +36,8 @@ const REFUSAL_LIMIT: Duration = Duration::from_millis(100);
 /// The minimum time between two commands. It puts the events of a saved plan after whatever the
 /// script waited for.
 const PAUSE: Duration = Duration::from_micros(1);
-/// The largest server id that a script may start here.
-const LARGEST: u16 = MAX_HOSTS - 1;
+/// The master's message for a valid command that it cannot carry out.
+const IMPOSSIBLE: &str = "Master or testcase error!";
 
 /// The output of a script.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -53,6 +58,8 @@ pub struct ScriptError {
     pub line: usize,
     /// What went wrong.
     pub kind: ErrorKind,
+    /// What the master expected, in words that can follow "expected".
+    pub expected: &'static str,
 }
 
 /// The kinds of [`ScriptError`].
@@ -65,6 +72,27 @@ pub enum ErrorKind {
     InvalidResponse,
     /// Anything else, such as an invalid port or a timeout.
     Other,
+}
+
+/// An error before it is attributed to a line.
+struct Mistake {
+    kind: ErrorKind,
+    message: Vec<u8>,
+    expected: &'static str,
+}
+
+impl Mistake {
+    fn new(message: &str, subject: impl AsRef<[u8]>, expected: &'static str) -> Self {
+        Self {
+            kind: ErrorKind::Other,
+            message: [message.as_bytes(), subject.as_ref()].concat(),
+            expected,
+        }
+    }
+
+    fn timeout() -> Self {
+        Self::new("Timeout!", "", "the script to end within 120 s")
+    }
 }
 
 /// A recorded run of a script.
@@ -86,6 +114,12 @@ struct GridObserver {
     lines: Vec<Vec<Vec<u8>>>,
     connected: Vec<bool>,
     up: Vec<u64>,
+    /// The server at the other end of each link of a server.
+    peers: BTreeMap<(u64, Host), Host>,
+    /// The senders and receivers of messages between servers, until the next step counts them.
+    messages: Vec<(u16, u16)>,
+    /// Whether the stranger's connection is still open.
+    has_stranger: bool,
     recorder: Option<Recorder>,
 }
 
@@ -96,7 +130,9 @@ impl LineObserver<ChatServer> for GridObserver {
         client: Client,
         line: &[u8],
     ) -> Result<(), Violation> {
-        self.lines[client.host.index()].push(line.to_vec());
+        if client.number == 0 {
+            self.lines[client.host.index()].push(line.to_vec());
+        }
         Ok(())
     }
 
@@ -127,9 +163,26 @@ impl LineObserver<ChatServer> for GridObserver {
                 }
             }
             Event::Started { who } => self.up[who.host.index()] = 1 << who.host.0,
-            Event::ClientOpened { client, .. } => self.connected[client.host.index()] = true,
+            Event::ClientOpened { client, .. } if client.number == 0 => {
+                self.connected[client.host.index()] = true;
+            }
             Event::ClientLost { client, .. } | Event::ClientClosed { client, .. } => {
-                self.connected[client.host.index()] = false;
+                self.connected[client.host.index()] &= client.number != 0;
+                self.has_stranger &= client.number != faults::STRANGER;
+            }
+            Event::Opened {
+                who,
+                link,
+                peer: Peer::Host(peer),
+                ..
+            } => {
+                self.peers.insert((*link, who.host), peer.host);
+            }
+            Event::Sent {
+                who, link, bytes, ..
+            } if faults::is_message(bytes) => {
+                let peer = self.peers.get(&(*link, who.host));
+                self.messages.extend(peer.map(|peer| (who.host.0, peer.0)));
             }
             Event::Change { .. }
             | Event::Ended { .. }
@@ -143,6 +196,7 @@ impl LineObserver<ChatServer> for GridObserver {
             | Event::Received { .. }
             | Event::Lost { .. }
             | Event::Closed { .. }
+            | Event::ClientOpened { .. }
             | Event::ClientSent { .. }
             | Event::ClientReceived { .. }
             | Event::Disk { .. }
@@ -182,6 +236,11 @@ struct Master<'a> {
     /// The changes made so far.
     done: Vec<ScheduledChange>,
     grids: BTreeSet<u16>,
+    /// The grid size of the last `start`.
+    size: u16,
+    /// The longest time from a command until the messages that it causes have arrived.
+    flight: Duration,
+    faults: Faults,
 }
 
 /// Runs a script on a grid whose network is determined by `seed`.
@@ -224,6 +283,9 @@ fn execute(
     plan.net.latency = Duration::from_micros(draw("latency", 10, 2_000));
     plan.net.jitter = Duration::from_micros(draw("jitter", 0, 5_000));
     plan.net.split = u32::try_from(draw("split", 0, 1000)).unwrap_or(0);
+    // The master's relays pass on at once what a cut has kept back.
+    plan.net.resend = PAUSE;
+    let net = &plan.net;
     let hosts = usize::from(MAX_HOSTS);
     let sizes: Rc<[Cell<u16>]> = (0..hosts).map(|_| Cell::new(MAX_HOSTS)).collect();
     let world = Lab {
@@ -234,6 +296,9 @@ fn execute(
         lines: vec![Vec::new(); hosts],
         connected: vec![false; hosts],
         up: vec![0; hosts],
+        peers: BTreeMap::new(),
+        messages: Vec::new(),
+        has_stranger: false,
         recorder,
     };
     let mut master = Master {
@@ -246,15 +311,32 @@ fn execute(
         unanswered: BTreeMap::new(),
         done: Vec::new(),
         grids: BTreeSet::new(),
+        size: MAX_HOSTS,
+        flight: net.client_latency + net.client_jitter + net.latency + net.jitter,
+        faults: Faults::default(),
     };
+    let is_checked = command::is_checked(script);
     for (number, line) in (1..).zip(script.split(|byte| *byte == b'\n')) {
         master.line = number;
         let line = line.trim_ascii();
         if line.is_empty() || line.starts_with(b"#") {
             continue;
         }
-        if line == b"exit" || !master.execute(line) {
-            break;
+        let result = match command::parse(line, is_checked) {
+            Ok(Command::Exit) => break,
+            Ok(Command::Sleep(span)) => {
+                if !master.sleep(span) {
+                    master.report(Mistake::timeout());
+                    break;
+                }
+                Ok(())
+            }
+            Ok(Command::Request(id, request)) => master.request(id, request),
+            Ok(Command::Fault(id, fault)) => master.inject(id, fault),
+            Err(mistake) => Err(mistake),
+        };
+        if let Err(mistake) = result {
+            master.report(mistake);
         }
     }
     master.report_refusals();
@@ -262,20 +344,31 @@ fn execute(
         mut engine,
         mut printed,
         errors,
-        done,
+        mut done,
         grids,
         ..
     } = master;
     printed.violation = engine.violation().cloned();
-    let ended = engine.now();
+    // A plan repairs its faults before the changes of the same moment.
+    let ended = engine.now() + PAUSE;
     let recorder = engine
         .observer()
         .observer()
         .recorder
         .take()
         .unwrap_or_default();
+    let hosts = grids.last().copied().unwrap_or(1);
+    // Before the first `start`, a script may cut links that its grid turns out not to have.
+    done.retain(|event| {
+        event
+            .change
+            .hosts()
+            .iter()
+            .flatten()
+            .all(|host| host.0 < hosts)
+    });
     let mut plan = Plan {
-        hosts: grids.last().copied().unwrap_or(1),
+        hosts,
         events: done,
         ..plan.clone()
     };
@@ -297,42 +390,26 @@ fn execute(
     (run, errors)
 }
 
-/// Splits a line into its first word and the rest, without the white space between them.
-fn split_word(line: &[u8]) -> (&[u8], &[u8]) {
-    let end = line.iter().position(u8::is_ascii_whitespace);
-    let (word, rest) = line.split_at(end.unwrap_or(line.len()));
-    (word, rest.trim_ascii_start())
-}
-
-/// Parses a number of at most nine digits.
-fn parse_number(field: &[u8]) -> Option<u64> {
-    let digits = !field.is_empty() && field.len() <= 9 && field.iter().all(u8::is_ascii_digit);
-    std::str::from_utf8(field)
-        .ok()
-        .filter(|_| digits)?
-        .parse()
-        .ok()
-}
-
 impl Master<'_> {
-    fn invalid_command(&mut self, line: &[u8]) {
-        self.report(ErrorKind::InvalidCommand, "Invalid command: ", line);
-    }
-
     fn invalid_response(&mut self, reply: &[u8]) {
-        self.report(ErrorKind::InvalidResponse, "Invalid Response: ", reply);
+        self.report(Mistake {
+            kind: ErrorKind::InvalidResponse,
+            ..Mistake::new(
+                "Invalid Response: ",
+                reply,
+                "a request that the server accepts",
+            )
+        });
     }
 
-    fn report_error(&mut self, message: &str, subject: &[u8]) {
-        self.report(ErrorKind::Other, message, subject);
-    }
-
-    fn report(&mut self, kind: ErrorKind, message: &str, subject: &[u8]) {
-        self.printed.errors.extend_from_slice(message.as_bytes());
-        self.printed.errors.extend_from_slice(subject);
+    fn report(&mut self, mistake: Mistake) {
+        self.printed.errors.extend(mistake.message);
         self.printed.errors.push(b'\n');
-        let line = self.line;
-        self.errors.push(ScriptError { line, kind });
+        self.errors.push(ScriptError {
+            line: self.line,
+            kind: mistake.kind,
+            expected: mistake.expected,
+        });
     }
 
     /// Waits for answers to the last broadcasts, and reports them: only refused ones get any.
@@ -367,6 +444,13 @@ impl Master<'_> {
         self.done.push(ScheduledChange { at, change });
     }
 
+    /// Has a client send a line.
+    fn say(&mut self, client: Client, line: &[u8]) {
+        for part in [line, b"\n"].concat().chunks(MAX_SAY) {
+            self.apply(Change::Say(client, part.to_vec()));
+        }
+    }
+
     /// Runs until `holds` returns true. Returns false if that does not happen within `limit`.
     fn run_until(&mut self, limit: Duration, holds: impl Fn(&mut Self) -> bool) -> bool {
         let deadline = self.engine.now() + limit;
@@ -374,89 +458,63 @@ impl Master<'_> {
             if self.engine.now() >= deadline || !self.engine.step() {
                 return false;
             }
+            self.strike();
         }
         true
     }
 
-    fn names(id: u16) -> (Host, Client) {
-        let host = Host(id);
-        (host, Client { host, number: 0 })
-    }
-
-    /// Executes a command. Returns false if the run must end.
-    fn execute(&mut self, line: &[u8]) -> bool {
-        let (head, rest) = split_word(line);
-        if rest.is_empty() {
-            self.invalid_command(line);
-            return true;
-        }
-        if head == b"sleep" {
-            let span = std::str::from_utf8(rest).ok().and_then(parse_millis);
-            let Some(span) = span else {
-                self.invalid_command(line);
-                return true;
-            };
-            let at = self.engine.now() + span;
-            if !self.engine.run_until(at) {
-                self.report_error("Timeout!", b"");
-                return false;
+    /// Lets time pass. Returns false if the run is over.
+    fn sleep(&mut self, span: Duration) -> bool {
+        let end = self.engine.now() + span;
+        loop {
+            let at = self.engine.now() + self.faults.tick().unwrap_or(span);
+            let goes_on = self.engine.run_until(at.min(end));
+            self.strike();
+            if !goes_on || self.engine.now() >= end {
+                return goes_on;
             }
-            return true;
         }
-        let Some(id) = parse_number(head) else {
-            self.report_error("Invalid pid: ", head);
-            return true;
-        };
-        let (verb, _) = split_word(rest);
-        // One blank ends the verb; further blanks belong to the text.
-        let text = rest.get(verb.len() + 1..).unwrap_or(&[]);
-        let bare = text.is_empty();
-        match verb {
-            b"get" | b"alive" if bare => self.ask(id, verb),
-            b"crash" if bare => self.crash(id),
-            b"broadcast" if !bare => self.broadcast(id, text),
-            b"start" => self.start(id, text, line, head),
-            _ => self.invalid_command(line),
-        }
-        true
     }
 
-    fn find_running(&mut self, id: u64) -> Option<u16> {
-        let id = u16::try_from(id)
-            .ok()
-            .filter(|id| self.running.contains_key(id));
-        if id.is_none() {
-            self.report_error("Master or testcase error!", b"");
-        }
-        id
+    /// Returns the servers that a server lists as alive, as a bit mask.
+    fn view(&mut self, id: u16) -> u64 {
+        self.engine.observer().observer().up[usize::from(id)]
     }
 
-    fn ask(&mut self, id: u64, request: &[u8]) {
-        let Some(id) = self.find_running(id) else {
-            return;
-        };
-        let (host, client) = Self::names(id);
+    fn client(id: u16, number: u8) -> Client {
+        let host = Host(id);
+        Client { host, number }
+    }
+
+    fn request(&mut self, id: u64, request: Request) -> Result<(), Mistake> {
+        match request {
+            Request::Start { size, port } => self.start(id, size, port),
+            Request::Get => self.ask(id, b"get", b"messages"),
+            Request::Alive => self.ask(id, b"alive", b"alive"),
+            Request::Broadcast(texts) => texts.iter().try_for_each(|text| self.broadcast(id, text)),
+        }
+    }
+
+    fn ask(&mut self, id: u64, request: &[u8], kind: &[u8]) -> Result<(), Mistake> {
+        let id = self.find_awake(id)?;
+        let index = usize::from(id);
         let asked = self.line;
         let said = self.unanswered.remove(&id).unwrap_or(asked);
-        self.apply(Change::Say(client, [request, b"\n"].concat()));
-        let kind: &[u8] = if request == b"get" {
-            b"messages"
-        } else {
-            b"alive"
-        };
+        self.say(Self::client(id, 0), request);
         loop {
-            let index = host.index();
-            let replied = self.run_until(RUN_LIMIT, |master| {
+            let ended = self.run_until(RUN_LIMIT, |master| {
                 !master.engine.observer().observer().lines[index].is_empty()
+                    || !master.running.contains_key(&id)
             });
-            if !replied {
-                return self.report_error("Timeout!", b"");
+            if !ended {
+                return Err(Mistake::timeout());
             }
+            self.find_running(id.into())?;
             let reply = self.engine.observer().observer().lines[index].remove(0);
-            if split_word(&reply).0 == kind {
+            if command::split_word(&reply).0 == kind {
                 self.printed.output.extend_from_slice(&reply);
                 self.printed.output.push(b'\n');
-                return;
+                return Ok(());
             }
             self.line = said;
             self.invalid_response(&reply);
@@ -464,100 +522,70 @@ impl Master<'_> {
         }
     }
 
-    fn broadcast(&mut self, id: u64, text: &[u8]) {
-        if let Some(id) = self.find_running(id) {
-            let (_, client) = Self::names(id);
-            let line = [b"broadcast ", text, b"\n"].concat();
-            self.apply(Change::Say(client, line));
-            self.unanswered.insert(id, self.line);
-        }
+    fn broadcast(&mut self, id: u64, text: &[u8]) -> Result<(), Mistake> {
+        self.faults.begin_counting();
+        let id = self.find_awake(id)?;
+        self.unanswered.insert(id, self.line);
+        self.say_counted(id, &[b"broadcast ", text].concat());
+        Ok(())
     }
 
-    fn crash(&mut self, id: u64) {
-        let Some(id) = self.find_running(id) else {
-            return;
-        };
-        let (host, _) = Self::names(id);
-        self.apply(Change::Kill(host, CrashMode::Fin));
-        self.running.remove(&id);
-        let detected = self.run_until(CRASH_LIMIT, |master| {
-            let others: Vec<u16> = master.running.keys().copied().collect();
-            let mut observer = master.engine.observer();
-            let up = &observer.observer().up;
-            others
-                .iter()
-                .all(|other| up[usize::from(*other)] & 1 << id == 0)
-        });
-        if !detected {
-            self.report_error(
-                "a crashed server is still listed: ",
-                id.to_string().as_bytes(),
-            );
-        }
-    }
-
-    fn start(&mut self, id: u64, fields: &[u8], line: &[u8], head: &[u8]) {
-        let (size, rest) = split_word(fields.trim_ascii());
-        let (port, more) = split_word(rest);
-        if port.is_empty() || !more.is_empty() {
-            return self.invalid_command(line);
-        }
-        let Some(size) = parse_number(size).filter(|size| *size > 0) else {
-            return self.invalid_command(line);
-        };
+    fn start(&mut self, id: u64, size: u64, port: u64) -> Result<(), Mistake> {
+        self.faults.begin_counting();
         if size > MAX_SERVERS.into() {
-            return self.report_error("Master or testcase error!", b"");
+            return Err(Mistake::new(
+                IMPOSSIBLE,
+                "",
+                "a grid of at most 1024 servers",
+            ));
         }
-        if id >= size {
-            return self.report_error("Invalid pid: ", head);
-        }
-        let Some(known) = parse_number(port).filter(|port| (10_000..=65_535).contains(port)) else {
-            return self.report_error("Invalid port: ", port);
-        };
-        let Some(id) = u16::try_from(id).ok().filter(|id| *id <= LARGEST) else {
-            return self.report_error("Invalid pid: ", head);
-        };
+        let id = host_id(id)?;
         if self.running.contains_key(&id) {
-            return self.report_error("Invalid pid: ", head);
+            return Err(invalid_pid(
+                id,
+                "a server that is not running: crash it first",
+            ));
         }
-        if self.running.values().any(|taken| *taken == known) {
-            return self.report_error("Invalid port: ", port);
+        if self.running.values().any(|taken| *taken == port) {
+            let expected = "a port that no running server has";
+            return Err(Mistake::new("Invalid port: ", port.to_string(), expected));
         }
-        let size = u16::try_from(size).unwrap_or(MAX_HOSTS).min(MAX_HOSTS);
-        self.sizes[usize::from(id)].set(size);
-        self.grids.insert(size);
-        let (host, client) = Self::names(id);
-        self.engine.observer().observer().lines[host.index()].clear();
-        self.apply(Change::Start(host));
-        self.apply(Change::Open(client, MASTERS));
-        self.running.insert(id, known);
+        if self.faults.struck.remove(&id) == Some(Death::Unnoticed) {
+            self.report(Mistake::new(
+                IMPOSSIBLE,
+                "",
+                "a plain `kill` after `kill after`",
+            ));
+        }
+        self.size = u16::try_from(size).unwrap_or(MAX_HOSTS).min(MAX_HOSTS);
+        self.sizes[usize::from(id)].set(self.size);
+        self.grids.insert(self.size);
+        self.engine.observer().observer().lines[usize::from(id)].clear();
+        self.apply(Change::Start(Host(id)));
+        self.apply(Change::Open(Self::client(id, 0), MASTERS));
+        self.running.insert(id, port);
         let operational = self.run_until(START_LIMIT, |master| {
-            let ids: Vec<u16> = master.running.keys().copied().collect();
-            let mut observer = master.engine.observer();
-            let seen = observer.observer();
-            let all: u64 = ids.iter().map(|id| 1 << id).sum();
-            seen.connected[usize::from(id)]
-                && seen.up[usize::from(id)] & all == all
-                && ids
-                    .iter()
-                    .all(|other| seen.up[usize::from(*other)] & 1 << id != 0)
+            let is_open = master.engine.observer().observer().connected[usize::from(id)];
+            is_open
+                && master.reachable(id).into_iter().all(|other| {
+                    master.view(id) & 1 << other != 0 && master.view(other) & 1 << id != 0
+                })
         });
         if !operational {
-            self.report_error(
-                "server is not operational after 3 s: ",
-                id.to_string().as_bytes(),
-            );
+            let message = "server is not operational after 3 s: ";
+            let expected = "it to link up with its peers, which needs the same N for all";
+            return Err(Mistake::new(message, id.to_string(), expected));
         }
+        Ok(())
     }
 }
 
-/// Parses milliseconds with up to nine digits before and after the point.
-fn parse_millis(text: &str) -> Option<Duration> {
-    let (whole, part) = text.split_once('.').unwrap_or((text, "0"));
-    let whole = parse_number(whole.as_bytes())?;
-    parse_number(part.as_bytes())?;
-    let micros: String = part.chars().chain("000".chars()).take(3).collect();
-    Some(Duration::from_micros(
-        whole * 1000 + micros.parse::<u64>().ok()?,
-    ))
+fn invalid_pid(id: impl ToString, expected: &'static str) -> Mistake {
+    Mistake::new("Invalid pid: ", id.to_string(), expected)
+}
+
+/// Checks that the simulator has a host for a server.
+fn host_id(id: u64) -> Result<u16, Mistake> {
+    let host = u16::try_from(id).ok().filter(|id| *id < MAX_HOSTS);
+    host.ok_or_else(|| invalid_pid(id, "an id below 64 in the simulator"))
 }
