@@ -357,7 +357,8 @@ impl<P: Protocol> Node<P> {
 impl<P: Protocol> Machine for Node<P> {
     type Event = NodeEvent<P::Event>;
 
-    forward!(self, self.erased() => refusal, pending, unsaved, poll_timeout, suspects, input_room);
+    forward!(self, self.erased() => refusal, pending, unsaved, poll_timeout, suspects, input_room,
+        client_listener, urgent_input);
     forward!(self, self.erased_mut() => handle_recovered, handle_recovery_done, handle_start,
         handle_accepted, handle_accept_failed, handle_dialled, handle_rights, handle_bytes,
         handle_sent, handle_disconnected, handle_stored, handle_remotes, handle_timeout,

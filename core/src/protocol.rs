@@ -265,8 +265,12 @@ pub trait Protocol: Sized {
         self.command(cx, client, command);
     }
 
-    /// Returns the role that a client needs for a command. Only matters if the node knows the roles
-    /// of its clients, as with TLS. Otherwise every client may send every command.
+    /// Returns the role that a client needs for a command. The node enforces it only if it knows
+    /// the roles of its clients, as with TLS. Otherwise every client may send every command.
+    ///
+    /// A line that needs more than [`Role::Read`] is also [urgent]: no message of a peer overtakes it.
+    ///
+    /// [urgent]: chatroom_machine::Machine::urgent_input
     #[must_use]
     fn needed_role(command: &Self::Command<'_>) -> Role {
         let _ = command;

@@ -5,6 +5,7 @@ mod catch_up;
 mod connections;
 mod listeners;
 mod storing;
+mod urgent;
 
 use crate::directory::Directory;
 use crate::lingering::LingeringClose;
@@ -17,7 +18,7 @@ use chatroom_machine::{Conn, Dialled, ListenerId, Machine};
 use chatroom_machine::{Duration, Instant};
 use chatroom_storage::{Batcher, check_volumes};
 use connections::{Connection, Stage, get, ignore_stale};
-use listeners::Listener;
+use listeners::{FirstRead, Listener};
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -58,9 +59,10 @@ pub struct Driver<M, O, S: System = Os> {
     /// The number of remotes that the machine knows of.
     known_remotes: u32,
     connections: Vec<Option<Connection<S::Stream>>>,
-    /// The connections accepted last, whose new input is read before another is admitted, latest
-    /// first: at most 16.
-    recent: VecDeque<Conn>,
+    /// The machine's [listener for clients](Machine::client_listener).
+    client_listener: Option<ListenerId>,
+    /// Whether clients are being accepted or served ahead of a link. No link is read meanwhile.
+    holds_links: bool,
     /// Connections that the machine has just resumed, to be read immediately.
     resumed: VecDeque<Conn>,
     /// The batch of ready sockets that is being served, if any.
@@ -194,6 +196,7 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
         if disk.is_none() && !volumes.is_empty() {
             return Err(Error::NoDirectory);
         }
+        let client_listener = machine.client_listener();
         let mut listeners = Vec::with_capacity(addresses.listeners.len());
         for (i, &address) in addresses.listeners.iter().enumerate() {
             let (socket, address) = system.listen(address).map_err(|cause| Error::Bind {
@@ -212,7 +215,8 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
             known_remotes: addresses.remotes.count(),
             remotes: addresses.remotes,
             connections: Vec::new(),
-            recent: VecDeque::new(),
+            client_listener,
+            holds_links: false,
             resumed: VecDeque::new(),
             batch: None,
             round: 1,
@@ -242,6 +246,7 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
         self.check_refusal()?;
         self.read_clock();
         self.report_free_space();
+        self.watch_client_listener(true);
         self.machine.handle_start(self.now);
         self.drain();
         Ok(())
@@ -336,7 +341,9 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
     /// sent.
     pub fn accept(&mut self, listener: ListenerId) -> Progress {
         self.read_clock();
-        let progress = self.accept_some(listener);
+        self.holds_links = self.client_listener == Some(listener);
+        let progress = self.accept_some(listener, FirstRead::All);
+        self.holds_links = false;
         self.drain();
         progress
     }
@@ -460,11 +467,11 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
         self.read_clock();
         let outcome = self.outcome.unwrap_or(Outcome::Unfinished);
         let stopping = *self.stopping.get_or_insert(self.now);
+        self.watch_client_listener(false);
         self.listeners.clear();
-        let connections = std::mem::take(&mut self.connections);
-        for connection in connections.into_iter().flatten() {
-            self.changes.push(Change::Closed(connection.conn));
-            self.close_socket(connection);
+        let connections = self.connections.iter().flatten();
+        for conn in connections.map(|open| open.conn).collect::<Vec<_>>() {
+            self.close(conn);
         }
         if outcome == Outcome::Crash {
             while self.lingering.close_oldest(&mut self.system) {}

@@ -163,7 +163,7 @@ impl Poller {
             Err(error) => return Err(error.into()),
         }
         // Serve low keys first. They usually belong to the oldest connections, which are the links
-        // to peers, so a reply to a client reflects what peers had already sent.
+        // to peers, so a reply to a query reflects what peers had already sent.
         events.list.sort_unstable_by_key(|event| event.data.u64());
         Ok(())
     }

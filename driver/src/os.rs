@@ -4,12 +4,15 @@
 use crate::directory::Directory;
 use crate::error::DiskError;
 use crate::system::Unacknowledged;
-use crate::{Clock, ReadMode, predecessor, socket, system};
-use chatroom_machine::{Duration, Instant};
+use crate::{Clock, Events, Interest, PollMode, Poller, ReadMode, Source, Token};
+use crate::{predecessor, socket, system};
+use chatroom_machine::{Conn, Duration, Instant, ListenerId};
 use chatroom_storage::Disk;
+use rustix::net::RecvFlags;
 use std::fmt;
 use std::io::{self, ErrorKind, IoSlice};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
+use std::sync::Arc;
 use std::time::Duration as StdDuration;
 
 /// The system interface that a [`Driver`](crate::Driver) requires: TCP sockets, a monotonic clock,
@@ -75,6 +78,38 @@ pub trait System: fmt::Debug {
     /// Returns whether the peer's host has acknowledged everything that was sent on a socket that
     /// was [shut down for writing](System::shutdown_write); `None` if the system does not tell.
     fn is_acknowledged(&mut self, socket: &Self::Stream) -> Option<bool>;
+
+    /// Returns the [watched](System::watch) sockets that are readable, without waiting. May stop
+    /// after `most`. The cost should not depend on the number of idle sockets.
+    ///
+    /// This and the following methods let [urgent input](chatroom_machine::Machine::urgent_input) go
+    /// first. With their defaults, none does.
+    fn readable_watched(&mut self, most: usize) -> Vec<Token> {
+        let _ = most;
+        Vec::new()
+    }
+
+    /// Starts or stops watching a connection.
+    fn watch(&mut self, socket: &Arc<Self::Stream>, conn: Conn, on: bool) {
+        let _ = (socket, conn, on);
+    }
+
+    /// Starts or stops watching a listener.
+    fn watch_listener(&mut self, listener: &Arc<Self::Listener>, id: ListenerId, on: bool) {
+        let _ = (listener, id, on);
+    }
+
+    /// Like [`receive`](System::receive), but leaves the input in the socket.
+    fn peek(&mut self, socket: &Self::Stream, buffer: &mut [u8]) -> Attempt<usize> {
+        let _ = (socket, buffer);
+        Attempt::Blocked
+    }
+
+    /// Like [`peek`](System::peek), but only counts the input.
+    fn unread(&mut self, socket: &Self::Stream) -> Attempt<usize> {
+        let _ = socket;
+        Attempt::Done(usize::MAX)
+    }
 }
 
 /// The result of a call on a socket.
@@ -122,6 +157,8 @@ pub struct Os {
     reads: ReadMode,
     /// Created on first use.
     unacknowledged: Option<Unacknowledged>,
+    /// The watched sockets. Created on first use.
+    watched: Option<Poller>,
 }
 
 impl Os {
@@ -130,11 +167,22 @@ impl Os {
             clock: Clock::new(),
             reads,
             unacknowledged: None,
+            watched: None,
         }
     }
 
     pub(crate) fn clock(&self) -> Clock {
         self.clock
+    }
+
+    /// A socket that the system refuses to watch is still served, only not ahead of others.
+    fn set_watched(&mut self, socket: &Arc<impl Source>, token: Token, on: bool) {
+        self.watched = self.watched.take().or_else(|| Poller::new().ok());
+        let _ = match &self.watched {
+            Some(poller) if on => poller.add(socket, token.key(), Interest::READ, PollMode::Level),
+            Some(poller) => poller.delete(socket, token.key()),
+            None => Ok(()),
+        };
     }
 }
 
@@ -186,7 +234,7 @@ impl System for Os {
     }
 
     fn receive(&mut self, socket: &TcpStream, buffer: &mut [u8]) -> Attempt<usize> {
-        socket::receive(socket, buffer)
+        socket::receive(socket, buffer, RecvFlags::empty())
     }
 
     fn shutdown_write(&mut self, socket: &TcpStream) {
@@ -204,5 +252,34 @@ impl System for Os {
     fn is_acknowledged(&mut self, socket: &TcpStream) -> Option<bool> {
         let kernel = self.unacknowledged.get_or_insert_with(Unacknowledged::new);
         kernel.is_empty(socket)
+    }
+
+    fn readable_watched(&mut self, most: usize) -> Vec<Token> {
+        let mut events = Events::with_capacity(most);
+        if let Some(poller) = &self.watched {
+            // If this fails, so does the runtime's own wait, which reports it.
+            let _ = poller.wait(&mut events, Some(StdDuration::ZERO));
+        }
+        events.iter().map(|event| Token::of(event.key)).collect()
+    }
+
+    fn watch(&mut self, socket: &Arc<TcpStream>, conn: Conn, on: bool) {
+        self.set_watched(socket, Token::Conn(conn), on);
+    }
+
+    fn watch_listener(&mut self, listener: &Arc<TcpListener>, id: ListenerId, on: bool) {
+        self.set_watched(listener, Token::Listener(id), on);
+    }
+
+    fn peek(&mut self, socket: &TcpStream, buffer: &mut [u8]) -> Attempt<usize> {
+        socket::receive(socket, buffer, RecvFlags::PEEK)
+    }
+
+    fn unread(&mut self, socket: &TcpStream) -> Attempt<usize> {
+        match rustix::io::ioctl_fionread(socket).map(usize::try_from) {
+            Ok(Ok(count @ 1..)) => Attempt::Done(count),
+            // The count does not tell an idle connection from one that has ended.
+            _ => self.peek(socket, &mut [0; 1024]),
+        }
     }
 }

@@ -228,9 +228,9 @@ pub(crate) fn send(socket: &TcpStream, pieces: &[IoSlice<'_>]) -> Attempt<usize>
 }
 
 /// Reads the available input. Zero bytes mean that the peer has finished.
-pub(crate) fn receive(socket: &TcpStream, buffer: &mut [u8]) -> Attempt<usize> {
+pub(crate) fn receive(socket: &TcpStream, buffer: &mut [u8], flags: RecvFlags) -> Attempt<usize> {
     loop {
-        match rustix::net::recv(socket, &mut *buffer, RecvFlags::DONTWAIT) {
+        match rustix::net::recv(socket, &mut *buffer, flags | RecvFlags::DONTWAIT) {
             Ok((count, _)) => return Attempt::Done(count),
             Err(Errno::INTR) => {}
             Err(Errno::AGAIN) => return Attempt::Blocked,

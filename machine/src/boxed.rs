@@ -12,5 +12,5 @@ impl<M: Machine + ?Sized> Machine for Box<M> {
         handle_bytes, handle_sent, handle_disconnected, handle_stored, handle_remotes,
         handle_free_space, take_abandoned,
         handle_timeout, handle_shutdown, poll, pending, unsaved, poll_timeout, suspects,
-        input_room, check_invariants);
+        input_room, client_listener, urgent_input, check_invariants);
 }

@@ -342,6 +342,22 @@ pub trait Machine {
         0
     }
 
+    /// Returns the listener for clients, if their [urgent input](Machine::urgent_input) must not be
+    /// overtaken by bytes on any other connection; `None` by default. The result must never change.
+    #[must_use]
+    fn client_listener(&self) -> Option<ListenerId> {
+        None
+    }
+
+    /// Returns how many of `bytes`, which wait unread on a [client's](Machine::client_listener)
+    /// connection, a driver should deliver before the waiting bytes of peers. `None`, the default,
+    /// means that no input of this client will ever be urgent.
+    #[must_use]
+    fn urgent_input(&self, conn: Conn, bytes: &[u8]) -> Option<usize> {
+        let _ = (conn, bytes);
+        None
+    }
+
     /// Asserts what must be true of this machine's state between any two calls. The simulator calls
     /// this regularly, in release builds too. Real drivers never do, so it may scan the whole state.
     /// A machine that wraps another should forward the call.

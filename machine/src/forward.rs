@@ -14,7 +14,8 @@
 ///     forward!(self, self.0 => volumes, handle_recovered, handle_recovery_done, refusal, handle_start,
 ///         handle_accepted, handle_accept_failed, handle_dialled, handle_rights, handle_bytes, handle_sent,
 ///         handle_disconnected, handle_stored, handle_remotes, handle_shutdown, poll, pending, unsaved,
-///         poll_timeout, suspects, input_room, check_invariants, handle_free_space, take_abandoned);
+///         poll_timeout, suspects, input_room, check_invariants, handle_free_space, take_abandoned,
+///         client_listener, urgent_input);
 ///
 ///     fn handle_timeout(&mut self, now: Instant) {
 ///         self.1 += 1;
@@ -49,6 +50,14 @@ macro_rules! forward {
     };
     (@input_room $self:ident, $to:expr) => {
         fn input_room(&$self, conn: $crate::Conn) -> usize { $to.input_room(conn) }
+    };
+    (@client_listener $self:ident, $to:expr) => {
+        fn client_listener(&$self) -> Option<$crate::ListenerId> { $to.client_listener() }
+    };
+    (@urgent_input $self:ident, $to:expr) => {
+        fn urgent_input(&$self, conn: $crate::Conn, bytes: &[u8]) -> Option<usize> {
+            $to.urgent_input(conn, bytes)
+        }
     };
     (@check_invariants $self:ident, $to:expr) => {
         fn check_invariants(&$self) { $to.check_invariants() }

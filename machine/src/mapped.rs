@@ -37,7 +37,7 @@ impl<M: Machine, N: Event> Machine for Mapped<M, N> {
         handle_bytes, handle_sent, handle_disconnected, handle_stored, handle_remotes,
         handle_free_space, take_abandoned,
         handle_timeout, handle_shutdown, pending, unsaved, poll_timeout, suspects, input_room,
-        check_invariants);
+        client_listener, urgent_input, check_invariants);
 
     fn poll(&mut self) -> Option<Action<N>> {
         let action = self.machine.poll()?;

@@ -158,7 +158,8 @@ impl<M: Machine> Machine for Monitored<M> {
     type Event = M::Event;
 
     forward!(self, self.machine => volumes, handle_recovered, handle_recovery_done, refusal, poll,
-        pending, unsaved, suspects, input_room, check_invariants, handle_free_space, take_abandoned);
+        pending, unsaved, suspects, input_room, check_invariants, handle_free_space, take_abandoned,
+        client_listener, urgent_input);
 
     monitor! {
         handle_accepted(listener: ListenerId, remote: Incoming) -> Result<Conn, Refused>;

@@ -31,7 +31,7 @@ impl<P: Protocol> Machine for Tapped<P> {
         handle_bytes, handle_sent, handle_disconnected, handle_stored, handle_remotes,
         handle_free_space, take_abandoned,
         handle_timeout, handle_shutdown, pending, unsaved, poll_timeout, suspects, input_room,
-        check_invariants);
+        client_listener, urgent_input, check_invariants);
 
     fn poll(&mut self) -> Option<Action<Self::Event>> {
         while let Some(action) = self.node.poll() {

@@ -10,7 +10,7 @@ use crate::run::Run;
 use crate::volumes::Volumes;
 use alloc::collections::VecDeque;
 use alloc::string::String;
-use chatroom_machine::{ApiMisuse, Conn, Instant, Rights, VolumeId};
+use chatroom_machine::{ApiMisuse, Conn, Instant, Rights, Role, VolumeId};
 
 /// A [`Protocol`]'s associated constants as values, for code that is not generic over the protocol.
 #[derive(Clone, Copy, Debug, Hash)]
@@ -146,6 +146,9 @@ pub(super) trait AnyProtocol {
     /// Returns whether `input` would be a valid request under these limits.
     fn parses(&self, limits: &Limits, input: Input<'_>) -> bool;
 
+    /// Returns whether `input` is a valid request that only reads.
+    fn is_query(&self, limits: &Limits, input: Input<'_>) -> bool;
+
     fn recovered(&mut self, volume: VolumeId, number: u64, record: &[u8]);
     fn refusal(&self) -> Option<&str>;
     fn start(&mut self, cx: Layers<'_>);
@@ -228,6 +231,10 @@ impl<P: Protocol> AnyProtocol for Typed<P> {
 
     fn parses(&self, limits: &Limits, input: Input<'_>) -> bool {
         Self::parse(limits, input).is_ok()
+    }
+
+    fn is_query(&self, limits: &Limits, input: Input<'_>) -> bool {
+        Self::parse(limits, input).is_ok_and(|command| P::needed_role(&command) == Role::Read)
     }
 
     fn recovered(&mut self, volume: VolumeId, number: u64, record: &[u8]) {

@@ -1,7 +1,7 @@
 //! Passes the requests of clients to the protocol, and applies backpressure to the clients.
 
-use super::erased::{Input, Request, Unhandled};
-use super::{AnyNode, MAX_MESSAGE_LIMIT, Phase};
+use super::erased::{AnyProtocol, Features, Input, Request, Unhandled};
+use super::{AnyNode, MASTERS, MAX_MESSAGE_LIMIT, Phase};
 use crate::clients::{Client, SMALL_BUFFER, SlotRequest, Wait};
 use crate::config::Limits;
 use crate::error_code::ErrorCode;
@@ -11,9 +11,35 @@ use crate::frame::{NoFrame, TooLong, has_valid_lines, trimmed};
 use crate::timers::Timer;
 use alloc::format;
 use alloc::string::String;
-use chatroom_machine::{Conn, Duration, Rights, Role};
+use chatroom_machine::{Conn, Duration, ListenerId, Rights, Role};
 
 impl AnyNode<'_> {
+    /// The node does not know the commands of a hosted service.
+    pub(super) fn client_listener(&self) -> Option<ListenerId> {
+        (!self.features.hosts).then_some(MASTERS)
+    }
+
+    /// Lines are urgent up to the last one that is not a query, because a reply to a query should
+    /// reflect what peers have sent. Frames never are: the services that accept them order commands
+    /// in a log, and their clients wait for replies.
+    pub(super) fn urgent_input(&self, conn: Conn, bytes: &[u8]) -> Option<usize> {
+        let framed = self.clients.get(conn)?.framed;
+        if framed.unwrap_or_else(|| begins_frames(self.features, &self.protocol, bytes)) {
+            return None;
+        }
+        let mut urgent = bytes.len();
+        for last in bytes.split_inclusive(|byte| *byte == b'\n').rev() {
+            if let Some(request) = last.strip_suffix(b"\n").map(trimmed)
+                && request != b"status"
+                && !self.protocol.is_query(&self.limits, line(request, ""))
+            {
+                break;
+            }
+            urgent -= last.len();
+        }
+        Some(urgent)
+    }
+
     /// Returns whether a client's next command must wait, because its reply queue is full or the
     /// protocol throttles it.
     fn must_wait(&self, conn: Conn) -> bool {
@@ -55,9 +81,7 @@ impl AnyNode<'_> {
                 let out = &mut self.out;
                 return self.clients.end(out, conn, CloseReason::Tls, false);
             }
-            (None, Some(first)) => {
-                self.features.frames && first.is_ascii_digit() && self.protocol.begins_frames(bytes)
-            }
+            (None, Some(_)) => begins_frames(self.features, &self.protocol, bytes),
         };
         if framed && client.framed.is_none() {
             client
@@ -410,6 +434,13 @@ impl AnyNode<'_> {
             None
         }
     }
+}
+
+/// Returns whether a client whose input starts with `bytes` uses frames.
+fn begins_frames(features: Features, protocol: &dyn AnyProtocol, bytes: &[u8]) -> bool {
+    features.frames
+        && bytes.first().is_some_and(u8::is_ascii_digit)
+        && protocol.begins_frames(bytes)
 }
 
 /// Converts a line to an [`Input`]. UTF-8 validation is skipped if the line lies within `text`,

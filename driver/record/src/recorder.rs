@@ -130,7 +130,7 @@ impl<M: Machine, W: Write> Machine for Recorder<M, W> {
     type Event = M::Event;
 
     forward!(self, self.machine => volumes, refusal, pending, unsaved, poll_timeout, suspects,
-        check_invariants, take_abandoned);
+        check_invariants, take_abandoned, client_listener, urgent_input);
 
     fn handle_recovered(&mut self, now: Instant, volume: VolumeId, number: u64, record: &[u8]) {
         self.call(now, Call::Recovered(volume, number, record));

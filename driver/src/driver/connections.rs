@@ -1,6 +1,7 @@
 //! The connections of a machine (a server's logic without I/O), and the actions that it requests
 //! for them.
 
+use super::urgent::Priority;
 use super::{Change, Driver, LARGE_READ_SIZE, Observer, Outcome, Progress, READ_SIZE};
 use crate::{Attempt, InjectedFault, System};
 use chatroom_machine::Duration;
@@ -25,6 +26,7 @@ pub(super) struct Connection<T> {
     pub(super) conn: Conn,
     pub(super) socket: Arc<T>,
     pub(super) stage: Stage,
+    pub(super) priority: Priority,
     pub(super) paused: bool,
     /// Writing has stopped: a [`Change::Write`] was reported, or writing failed.
     pub(super) blocked: bool,
@@ -51,6 +53,7 @@ impl<T> Connection<T> {
             conn,
             socket: Arc::new(socket),
             stage,
+            priority: Priority::Link,
             paused: false,
             blocked: false,
             write_failed: false,
@@ -90,13 +93,15 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
     }
 
     pub(super) fn remove(&mut self, conn: Conn) -> Option<Connection<S::Stream>> {
+        self.watch_client(conn, false);
         let connection = self.connections.get_mut(conn.slot())?;
         let connection = connection.take_if(|connection| connection.conn == conn)?;
         self.changes.push(Change::Closed(conn));
         Some(connection)
     }
 
-    pub(super) fn read(&mut self, conn: Conn) -> Progress {
+    /// Reads once, at most `limit` bytes, regardless of what waits on other connections.
+    pub(super) fn read_up_to(&mut self, conn: Conn, limit: usize) -> Progress {
         if self.outcome.is_some() {
             return Progress::Over;
         }
@@ -113,7 +118,8 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
         let size = self
             .machine
             .input_room(conn)
-            .clamp(READ_SIZE, LARGE_READ_SIZE);
+            .clamp(READ_SIZE, LARGE_READ_SIZE)
+            .min(limit);
         let received = self
             .system
             .receive(&connection.socket, &mut self.buffer[..size]);
@@ -126,6 +132,7 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
             }
             Attempt::Done(0) => {
                 connection.stage = Stage::Finished;
+                self.watch_client(conn, false);
                 ignore_stale(self.machine.handle_disconnected(
                     self.now,
                     conn,
@@ -228,6 +235,7 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
                             self.report_broken(conn);
                         } else {
                             self.changes.push(Change::Paused(conn));
+                            self.watch_client(conn, false);
                         }
                     }
                 }
@@ -236,6 +244,7 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
                         connection.paused = false;
                         self.resumed.push_back(conn);
                         self.changes.push(Change::Resumed(conn));
+                        self.watch_client(conn, true);
                     }
                 }
                 Action::Close(conn) => self.close(conn),
@@ -317,15 +326,11 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
         }
     }
 
+    /// Closes a connection that the machine no longer uses.
     pub(super) fn close(&mut self, conn: Conn) {
         let Some(connection) = self.remove(conn) else {
             return;
         };
-        self.close_socket(connection);
-    }
-
-    /// Closes a connection that the machine no longer uses.
-    pub(super) fn close_socket(&mut self, connection: Connection<S::Stream>) {
         if !connection.has_sent || S::INJECTED_FAULT == Some(InjectedFault::NoLinger) {
             self.system.shutdown(&connection.socket);
             return;

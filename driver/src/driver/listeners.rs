@@ -2,10 +2,12 @@
 
 use super::batches::MAX_BUSY;
 use super::connections::{Connection, Stage};
+use super::urgent::Priority;
 use super::{Change, Driver, Observer, Progress, get};
 use crate::{Accept, System};
+use chatroom_machine::{Conn, Incoming, ListenerId, Machine};
 use chatroom_machine::{Duration, Instant};
-use chatroom_machine::{Incoming, ListenerId, Machine};
+use std::collections::VecDeque;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
@@ -18,6 +20,13 @@ const MAX_ACCEPTS: usize = 32;
 /// in a busy loop.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
+/// What is read from a connection as soon as it is admitted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum FirstRead {
+    All,
+    Urgent,
+}
+
 #[derive(Debug)]
 pub(super) struct Listener<S: System> {
     pub(super) socket: Arc<S::Listener>,
@@ -29,6 +38,9 @@ pub(super) struct Listener<S: System> {
     /// A connection that was accepted just before the machine paused the listener. It waits here,
     /// as it would have in the system's backlog.
     waiting: Option<(S::Stream, IpAddr)>,
+    /// The connections accepted last, whose new input is read before another is admitted, latest
+    /// first: at most [`MAX_RECENT`].
+    recent: VecDeque<Conn>,
 }
 
 impl<S: System> Listener<S> {
@@ -39,6 +51,7 @@ impl<S: System> Listener<S> {
             open: true,
             paused_until: None,
             waiting: None,
+            recent: VecDeque::new(),
         }
     }
 
@@ -54,7 +67,7 @@ impl<S: System> Listener<S> {
 }
 
 impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
-    pub(super) fn accept_some(&mut self, id: ListenerId) -> Progress {
+    pub(super) fn accept_some(&mut self, id: ListenerId, first: FirstRead) -> Progress {
         let until = self.now + MAX_BUSY;
         for _ in 0..MAX_ACCEPTS {
             let Some(listener) = self.listeners.get_mut(usize::from(id.0)) else {
@@ -69,7 +82,7 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
             };
             match accepted {
                 Accept::Done(socket, from) => {
-                    self.read_recent();
+                    self.read_recent(id);
                     // Input from a recently accepted connection may have paused the listener, or
                     // ended the run.
                     let listener = &mut self.listeners[usize::from(id.0)];
@@ -77,7 +90,7 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
                         listener.waiting = Some((socket, from));
                         return Progress::Idle;
                     }
-                    self.admit(id, socket, from);
+                    self.admit(id, socket, from, first);
                 }
                 Accept::Blocked => return Progress::Wait,
                 Accept::Aborted => {}
@@ -90,7 +103,8 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
             }
             // The machine may pause the listener after any connection.
             self.drain();
-            if self.now >= until {
+            // A pause of the process must not let a link overtake the remaining clients.
+            if self.now >= until && first == FirstRead::All {
                 break;
             }
         }
@@ -100,7 +114,7 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
     /// Admits a connection and handles the bytes that were received before it was accepted: one
     /// read, and the end of the stream after it. Nothing else is needed for a client that has
     /// already left.
-    fn admit(&mut self, id: ListenerId, socket: S::Stream, from: IpAddr) {
+    fn admit(&mut self, id: ListenerId, socket: S::Stream, from: IpAddr, first: FirstRead) {
         let source = match from {
             IpAddr::V4(ip) => ip.to_ipv6_mapped(),
             IpAddr::V6(ip) => ip,
@@ -113,30 +127,39 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
         let Ok(conn) = self.machine.handle_accepted(self.now, id, remote) else {
             return;
         };
-        self.insert(Connection::new(conn, socket, Stage::Open));
+        let mut connection = Connection::new(conn, socket, Stage::Open);
+        if self.client_listener == Some(id) {
+            connection.priority = Priority::Client { is_watched: false };
+        }
+        self.insert(connection);
+        self.watch_client(conn, true);
         self.changes.push(Change::Opened(conn));
         self.drain();
-        let progress = self.read(conn);
-        self.drain();
-        if progress != Progress::Wait {
-            return;
-        }
-        if remote.gone {
-            let _ = self.read(conn);
-            self.drain();
+        if first == FirstRead::Urgent {
+            self.read_urgent(conn);
         } else {
-            self.recent.truncate(MAX_RECENT - 1);
-            self.recent.push_front(conn);
+            let progress = self.read(conn);
+            self.drain();
+            if progress != Progress::Wait {
+                return;
+            }
+            if remote.gone {
+                let _ = self.read(conn);
+                return self.drain();
+            }
         }
+        let recent = &mut self.listeners[usize::from(id.0)].recent;
+        recent.truncate(MAX_RECENT - 1);
+        recent.push_front(conn);
     }
 
     /// Reads from recently accepted connections before the next one is admitted. This preserves the
     /// order of events when a client closes one connection and then opens another.
-    fn read_recent(&mut self) {
-        if self.recent.is_empty() {
+    fn read_recent(&mut self, id: ListenerId) {
+        let mut recent = std::mem::take(&mut self.listeners[usize::from(id.0)].recent);
+        if recent.is_empty() {
             return;
         }
-        let mut recent = std::mem::take(&mut self.recent);
         recent.retain(|&conn| self.connection(conn).is_some_and(Connection::is_read));
         let connections = recent
             .iter()
@@ -149,7 +172,7 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
                 self.drain();
             }
         }
-        self.recent = recent;
+        self.listeners[usize::from(id.0)].recent = recent;
     }
 
     /// Pauses a listener and tells the machine that it lacks a resource to accept connections
@@ -197,10 +220,14 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
         };
         let before = listener.accepts();
         set(listener);
-        match (before, listener.accepts()) {
+        let accepts = listener.accepts();
+        match (before, accepts) {
             (true, false) => self.changes.push(Change::PauseAccept(id)),
             (false, true) => self.changes.push(Change::ResumeAccept(id)),
-            _ => {}
+            _ => return,
+        }
+        if self.client_listener == Some(id) {
+            self.watch_client_listener(accepts);
         }
     }
 }

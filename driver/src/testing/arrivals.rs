@@ -2,7 +2,7 @@
 
 use super::{Counts, Plan, Running, Runtime, expect_echo, run_blocked, until};
 use crate::system;
-use crate::testing::{ECHO, ToyEvent};
+use crate::testing::{ECHO, FLOOD, ToyEvent};
 use chatroom_machine::{Disconnect, Duration};
 use socket2::SockRef;
 use std::fs::File;
@@ -77,6 +77,28 @@ pub fn input_is_read_before_the_next_accept<R: Runtime>() {
         }
         running.stop();
     }
+}
+
+/// While the machine is blocked, an accepted client, a new client and a link send something.
+#[allow(missing_docs)]
+pub fn urgent_input_precedes_a_link<R: Runtime>() {
+    let (running, go) = run_blocked::<R>(Plan::default());
+    let mut link = running.dial(0);
+    running.expect_event(ToyEvent::Accepted(ECHO));
+    let mut accepted = running.dial(1);
+    running.expect_event(ToyEvent::Accepted(FLOOD));
+    link.write_all(b"stand still").unwrap();
+    running.expect_event(ToyEvent::Bytes(11));
+    accepted.write_all(b"a").unwrap();
+    let mut new = running.dial(1);
+    new.write_all(b"bc").unwrap();
+    link.write_all(b"msg").unwrap();
+    go.send(()).unwrap();
+    let events = std::iter::from_fn(|| running.events.recv_timeout(super::LONG).ok());
+    let reads = events.filter(|event| matches!(event, ToyEvent::Bytes(_)));
+    let reads: Vec<_> = reads.take(3).collect();
+    assert_eq!(reads.last(), Some(&ToyEvent::Bytes(3)), "{reads:?}");
+    running.stop();
 }
 
 /// Waits until the runtime has finished its work, and hardly calls the machine any more.

@@ -71,6 +71,7 @@ macro_rules! suite {
             input_before_a_reset_is_read,
             serves_a_hundred_connections,
             input_is_read_before_the_next_accept,
+            urgent_input_precedes_a_link,
             no_timeout_causes_no_wakeups,
             no_timeout_causes_no_wakeups_with_connections,
             half_closed_connection_causes_no_wakeups,

@@ -271,6 +271,14 @@ impl Toy {
 impl Machine for Toy {
     type Event = ToyEvent;
 
+    fn client_listener(&self) -> Option<ListenerId> {
+        Some(FLOOD)
+    }
+
+    fn urgent_input(&self, _: Conn, bytes: &[u8]) -> Option<usize> {
+        Some(bytes.len())
+    }
+
     fn handle_start(&mut self, now: Instant) {
         self.now = now;
         self.once = self.plan.once.map(|after| now + after);

@@ -426,7 +426,15 @@ impl<M: Machine> Machine for Secured<M> {
 
     forward!(self, self.machine => volumes, handle_recovered, handle_recovery_done, refusal,
         handle_start, handle_accept_failed, handle_stored, handle_remotes, handle_shutdown,
-        unsaved, suspects, check_invariants, handle_free_space, take_abandoned);
+        unsaved, suspects, check_invariants, handle_free_space, take_abandoned, client_listener);
+
+    fn urgent_input(&self, conn: Conn, bytes: &[u8]) -> Option<usize> {
+        match self.layer {
+            None => self.machine.urgent_input(conn, bytes),
+            // Any encrypted record may hold an urgent command.
+            Some(_) => self.machine.urgent_input(conn, &[]).map(|_| bytes.len()),
+        }
+    }
 
     fn handle_accepted(
         &mut self,

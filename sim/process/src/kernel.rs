@@ -5,7 +5,7 @@
 use crate::disk::DriverDisk;
 use crate::event::DriverEvent;
 use crate::observed::Shared;
-use chatroom_driver::{Accept, Attempt, InjectedFault, System};
+use chatroom_driver::{Accept, Attempt, InjectedFault, System, Token};
 use chatroom_machine::{Action, Conn, Dialled, Disconnect, Duration, Incoming, Instant};
 use chatroom_machine::{ListenerId, RemoteId};
 use chatroom_sim::random::Choice;
@@ -14,6 +14,7 @@ use std::collections::VecDeque;
 use std::io::{self, IoSlice};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::rc::Rc;
+use std::sync::Arc;
 
 /// The IPv4 address of remote 0, as a number. The other remotes have the following addresses.
 const REMOTES: u32 = 0x0a00_0000;
@@ -86,11 +87,21 @@ struct Socket {
     ended: bool,
     /// Whether the process has a descriptor for this socket.
     has_descriptor: bool,
+    /// The driver's handle of the connection, while the driver watches it.
+    watched_as: Option<Conn>,
 }
 
 impl Socket {
     fn is_readable(&self) -> bool {
-        !self.input.get().is_empty() || self.finished || self.broken
+        self.unread() != Attempt::Blocked
+    }
+
+    fn unread(&self) -> Attempt<usize> {
+        match self.input.get().len() {
+            0 if self.broken => Attempt::Broken,
+            0 if !self.finished => Attempt::Blocked,
+            count => Attempt::Done(count),
+        }
     }
 }
 
@@ -107,6 +118,7 @@ pub(crate) struct Kernel<N, const INJECTED_BUG: u8> {
     sockets: Vec<Option<Socket>>,
     generations: Vec<u32>,
     backlogs: Vec<VecDeque<Conn>>,
+    watched_listener: Option<ListenerId>,
     closed: Rc<RefCell<Vec<Conn>>>,
     /// The sockets whose streams are to be ended, and those that are reset when they are closed.
     ends: VecDeque<Conn>,
@@ -129,6 +141,7 @@ impl<N, const INJECTED_BUG: u8> Kernel<N, INJECTED_BUG> {
             sockets: Vec::new(),
             generations: Vec::new(),
             backlogs: vec![VecDeque::new(); listeners],
+            watched_listener: None,
             closed: Rc::default(),
             ends: VecDeque::new(),
             resets: Vec::new(),
@@ -181,6 +194,7 @@ impl<N, const INJECTED_BUG: u8> Kernel<N, INJECTED_BUG> {
             ending: false,
             ended: false,
             has_descriptor: true,
+            watched_as: None,
         });
         name
     }
@@ -468,11 +482,7 @@ impl<N: chatroom_machine::Event, const INJECTED_BUG: u8> System for Kernel<N, IN
         };
         let waiting = socket.input.get();
         if waiting.is_empty() {
-            return match (socket.broken, socket.finished) {
-                (true, _) => Attempt::Broken,
-                (false, true) => Attempt::Done(0),
-                (false, false) => Attempt::Blocked,
-            };
+            return socket.unread();
         }
         let count = part(waiting.len().min(buffer.len()), choice);
         buffer[..count].copy_from_slice(&waiting[..count]);
@@ -510,6 +520,43 @@ impl<N: chatroom_machine::Event, const INJECTED_BUG: u8> System for Kernel<N, IN
     /// Always true: the process itself waits [until all is sent](Self::close_if_flushed).
     fn is_acknowledged(&mut self, _: &Descriptor) -> Option<bool> {
         Some(true)
+    }
+
+    fn readable_watched(&mut self, most: usize) -> Vec<Token> {
+        let sockets = self.sockets.iter().flatten();
+        let conns = sockets.filter_map(|socket| socket.watched_as.filter(|_| socket.is_readable()));
+        let listener = self.watched_listener.filter(|id| self.has_waiting(*id));
+        let tokens = conns.map(Token::Conn).chain(listener.map(Token::Listener));
+        tokens.take(most).collect()
+    }
+
+    fn watch(&mut self, descriptor: &Arc<Descriptor>, conn: Conn, on: bool) {
+        if let Some(socket) = self.socket_mut(descriptor.socket) {
+            socket.watched_as = on.then_some(conn);
+        }
+    }
+
+    fn watch_listener(&mut self, _: &Arc<ListenerId>, id: ListenerId, on: bool) {
+        self.watched_listener = on.then_some(id);
+    }
+
+    fn peek(&mut self, descriptor: &Descriptor, buffer: &mut [u8]) -> Attempt<usize> {
+        match self
+            .socket(descriptor.socket)
+            .map(|socket| socket.input.get())
+        {
+            Some(input @ [_, ..]) => {
+                let count = input.len().min(buffer.len());
+                buffer[..count].copy_from_slice(&input[..count]);
+                Attempt::Done(count)
+            }
+            Some([]) | None => self.unread(descriptor),
+        }
+    }
+
+    fn unread(&mut self, descriptor: &Descriptor) -> Attempt<usize> {
+        let socket = self.socket(descriptor.socket);
+        socket.map_or(Attempt::Broken, Socket::unread)
     }
 }
 

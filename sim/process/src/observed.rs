@@ -86,7 +86,7 @@ impl<M: Machine> Machine for ObservedMachine<M> {
 
     forward!(self, self.machine => volumes, refusal, handle_start, handle_accept_failed,
         handle_remotes, handle_timeout, handle_shutdown, pending, unsaved, poll_timeout,
-        check_invariants, handle_free_space, take_abandoned);
+        check_invariants, handle_free_space, take_abandoned, client_listener, urgent_input);
 
     fn handle_recovered(&mut self, now: Instant, volume: VolumeId, number: u64, record: &[u8]) {
         let event = DriverDiskEvent::Recovered(volume, number, record.into());

@@ -6,7 +6,7 @@
 use crate::disk::DriverDisk;
 use crate::kernel::{Descriptor, Kernel};
 use crate::observed::Shared;
-use chatroom_driver::{Accept, Addresses, Attempt, Driver, NoObserver, Progress, System};
+use chatroom_driver::{Accept, Addresses, Attempt, Driver, NoObserver, Progress, System, Token};
 use chatroom_machine::{
     Action, ApiMisuse, Checked, Checks, Conn, Dialled, Disconnect, Duration, Event, Incoming,
     Instant, Level, ListenerId, Machine, Refused, Timeout,
@@ -17,8 +17,12 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 const LISTENER: ListenerId = ListenerId(0);
+const LINKS: ListenerId = ListenerId(1);
+/// The handle of the link, in the scenarios that have one.
+const LINK: Conn = Conn::new(0, 0);
 /// The length of a pause, and the silence after which the machine suspects a client.
 const SECOND: Duration = Duration::from_millis(1000);
 
@@ -91,6 +95,11 @@ impl System for Preempting {
         shutdown(socket: &Descriptor);
         wait(sockets: &[&Descriptor], timeout: Duration) -> Vec<usize>;
         is_acknowledged(socket: &Descriptor) -> Option<bool>;
+        readable_watched(most: usize) -> Vec<Token>;
+        watch(socket: &Arc<Descriptor>, conn: Conn, on: bool);
+        watch_listener(listener: &Arc<ListenerId>, id: ListenerId, on: bool);
+        peek(socket: &Descriptor, buffer: &mut [u8]) -> Attempt<usize>;
+        unread(socket: &Descriptor) -> Attempt<usize>;
     }
 }
 
@@ -121,6 +130,8 @@ struct Probe {
     /// Bytes that were sent in this second pause the listener until the next timeout.
     busy_second: Option<u8>,
     is_busy: bool,
+    /// Every byte, in the order of delivery.
+    received: Vec<(Conn, u8)>,
 }
 
 impl Probe {
@@ -150,6 +161,7 @@ impl Machine for Probe {
     fn handle_bytes(&mut self, now: Instant, conn: Conn, bytes: &[u8]) -> Result<(), ApiMisuse> {
         for byte in bytes {
             self.check_arrival("a byte", (*byte).into(), now);
+            self.received.push((conn, *byte));
         }
         self.heard[conn.slot()] = now;
         if self
@@ -192,6 +204,14 @@ impl Machine for Probe {
         })
     }
 
+    fn client_listener(&self) -> Option<ListenerId> {
+        Some(LISTENER)
+    }
+
+    fn urgent_input(&self, _: Conn, bytes: &[u8]) -> Option<usize> {
+        Some(bytes.len())
+    }
+
     fn handle_start(&mut self, _: Instant) {}
 
     fn handle_shutdown(&mut self, _: Instant) {}
@@ -217,13 +237,13 @@ impl Machine for Probe {
 
 fn start(probe: Probe, pause_before: u32) -> Driver<Checked<Probe>, NoObserver, Preempting> {
     let system = Preempting {
-        kernel: RefCell::new(Kernel::new(Shared::new(), Choice::seed(0), 1)),
+        kernel: RefCell::new(Kernel::new(Shared::new(), Choice::seed(0), 2)),
         sockets: RefCell::default(),
         calls: Cell::new(0),
         pause_before,
     };
     let addresses = Addresses {
-        listeners: vec![([127, 0, 0, 1], 0).into()],
+        listeners: vec![([127, 0, 0, 1], 0).into(), ([127, 0, 0, 1], 1).into()],
         remotes: std::iter::empty::<chatroom_driver::Remote>().collect(),
         state: None,
     };
@@ -285,4 +305,55 @@ fn a_connection_waits_if_earlier_input_pauses_its_listener() {
     }
     assert_eq!(driver.machine().machine().heard.len(), 2);
     assert!(driver.machine().breaches().is_empty());
+}
+
+/// Starts a driver with a link, on which a peer sends whenever the clients do.
+fn start_with_link(pause_before: u32) -> Driver<Checked<Probe>, NoObserver, Preempting> {
+    let mut driver = start(Probe::default(), pause_before);
+    let system = driver.system_mut();
+    let link = system.kernel.get_mut().accepted(LINKS, Incoming::default());
+    system.sockets.get_mut().push(link);
+    let _ = driver.accept(LINKS);
+    driver
+}
+
+#[test]
+fn a_link_never_overtakes_urgent_input() {
+    for pause_before in 0.. {
+        let mut driver = start_with_link(pause_before);
+        for _ in 0..2 {
+            driver.system().pass_second();
+            driver.system().pass_second();
+            let _ = driver.readable(LINK);
+            driver.system().pass_second();
+            driver.expire();
+        }
+        assert!(driver.machine().breaches().is_empty());
+        let received = &driver.machine().machine().received;
+        assert!(received.contains(&(LINK, 6)));
+        for (at, &(conn, second)) in received.iter().enumerate() {
+            // There are as many clients as seconds have passed.
+            let earlier = received[..at].iter().filter(|(_, byte)| *byte == second);
+            let is_last = earlier.count() == second.into();
+            assert!(
+                conn != LINK || is_last,
+                "pause {pause_before}: {received:?}"
+            );
+        }
+        if driver.system().calls.get() <= pause_before {
+            return;
+        }
+    }
+}
+
+#[test]
+fn a_link_does_not_wait_for_a_crowd() {
+    let mut driver = start_with_link(u32::MAX);
+    for _ in 0..20 {
+        driver.system().pass_second();
+        let _ = driver.accept(LISTENER);
+    }
+    let before = driver.machine().machine().received.len();
+    let _ = driver.readable(LINK);
+    assert_eq!(driver.machine().machine().received[before], (LINK, 1));
 }
