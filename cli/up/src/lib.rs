@@ -41,6 +41,7 @@ mod settings;
 mod startup;
 mod stream;
 mod watched;
+mod web_socket;
 
 pub use agents::shop_server::{SERVE_SHOP, serve_shop};
 pub use networks::Networks;

@@ -5,6 +5,7 @@
 
 use crate::grid::Grid;
 use crate::http::{Response, Socket, response};
+use crate::web_socket;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use http_body_util::{Either, StreamBody};
 use hyper::StatusCode;
@@ -13,7 +14,6 @@ use hyper::header::{CONNECTION, CONTENT_TYPE, SEC_WEBSOCKET_ACCEPT, UPGRADE};
 use hyper::upgrade::OnUpgrade;
 use sha1_smol::Sha1;
 use smol::channel::Receiver;
-use smol::io::AsyncWriteExt;
 use smol::stream::StreamExt;
 use smol_hyper::rt::FuturesIo;
 use std::io;
@@ -90,14 +90,8 @@ fn accept(key: &str) -> String {
 async fn send_on_web_socket(upgrade: OnUpgrade, batches: Receiver<Vec<u8>>) -> io::Result<()> {
     let upgraded = upgrade.await.map_err(io::Error::other)?;
     let parts = upgraded.downcast::<FuturesIo<Socket>>();
-    let mut socket = parts
-        .expect("the server has no other sockets")
-        .io
-        .into_inner();
-    while let Ok(batch) = batches.recv().await {
-        socket.write_all(&batch).await?;
-    }
-    Ok(())
+    let parts = parts.expect("the server has no other sockets");
+    web_socket::serve(parts.io.into_inner(), &parts.read_buf, batches).await
 }
 
 #[cfg(test)]

@@ -9,10 +9,10 @@ use crate::stream::Stream;
 use hyper::StatusCode;
 use hyper::header::{CONTENT_DISPOSITION, CONTENT_SECURITY_POLICY, CONTENT_TYPE};
 use smol::channel::{self, Sender};
-use smol::future::or;
-use smol::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, AsyncWriteExt, BufReader};
+use smol::future::{or, pending};
+use smol::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use smol::{Async, Timer};
-use std::io::{self, Read};
+use std::io;
 use std::net::TcpStream;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -112,11 +112,12 @@ fn begin_stream(
     let socket = Arc::clone(socket);
     grid.spawn(async move {
         // A recording has no new frames, so no failed write would reveal that the page was closed.
-        // The page sends nothing but a WebSocket's close frame.
         let left = async {
-            _ = socket
-                .read_with(|mut socket| socket.read(&mut [0; 64]))
-                .await
+            match request.stream {
+                Stream::Events => _ = (&*socket).read(&mut [0; 64]).await,
+                // A WebSocket reads its own input, and closes `page` when that ends.
+                Stream::WebSocket(_) => pending().await,
+            }
         };
         or(produce(&request.stream, &page), or(left, page.closed())).await;
     });
