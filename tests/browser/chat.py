@@ -117,6 +117,33 @@ class Chat(unittest.TestCase):
         self.wait("#room-name", "#new")
         self.assertEqual(len(self.texts("#lines .gap")), 1)
 
+    def test_an_outage_and_its_undelivered_messages_are_shown(self):
+        for stop, resume in [(b"kill", b"restart"), (b"stop", b"continue")]:
+            self.start(2)
+            self.assertEqual(self.texts("#delivery"), [""])
+            for server in [b" 0", b" 1"]:
+                ask(self.grid.address, "do", stop + server)
+            self.type("anybody there?")
+            self.wait("#delivery", "no server answers, 1 undelivered")
+            self.type("<b>hello</b>")
+            self.wait("#delivery", "no server answers, 2 undelivered")
+            self.assertEqual(self.texts("#undelivered .said"), ["anybody there?", "<b>hello</b>"])
+            if SHOTS:
+                self.browser.screenshot(SHOTS / "chat-outage.png")
+            ask(self.grid.address, "do", resume + b" 1")
+            self.wait("#lines", "<b>hello</b>")
+            self.assertEqual(self.texts("#lines li:not(.aside, .gap) .said"), ["anybody there?", "<b>hello</b>"])
+            self.assertEqual(self.texts("#delivery, #undelivered"), ["", ""])
+
+    def test_a_web_socket_closes_cleanly(self):
+        self.start(1)
+        self.browser.run("""
+            const socket = new WebSocket(new URL("frames", location.href.replace(/^http/, "ws")));
+            socket.onopen = () => { socket.send("ignored"); socket.close(4000, "done"); };
+            socket.onclose = ({ wasClean, code, reason }) => { window.closedAs = [wasClean, code, reason]; };""")
+        self.browser.until("return window.closedAs", "the socket is closed")
+        self.assertEqual(self.browser.run("return window.closedAs"), [True, 4000, "done"])
+
     def test_replays_are_judged_as_specified(self):
         cases = json.loads((ROOT / "cli/rooms/tests/replays.json").read_text(encoding="utf-8"))
         script = "".join((ROOT / "cli/up/src/page" / name).read_text(encoding="utf-8") for name in ["rooms.js", "continuity.js"])

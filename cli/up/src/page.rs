@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 const BODY: &str = include_str!("page/page.html");
 const STYLE: &str = include_str!("page/page.css");
-const SCRIPTS: [&str; 17] = [
+const SCRIPTS: [&str; 18] = [
     include_str!("page/model.js"),
     include_str!("page/stage.js"),
     include_str!("page/panels.js"),
@@ -31,6 +31,7 @@ const SCRIPTS: [&str; 17] = [
     include_str!("page/identity.js"),
     include_str!("page/commands.js"),
     include_str!("page/chat.js"),
+    include_str!("page/delivery.js"),
     include_str!("page/page.js"),
 ];
 

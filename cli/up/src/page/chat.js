@@ -13,6 +13,8 @@ let stream = null, pending = new Set(), resendable = new Map(), chatChanged = tr
 let sending = Promise.resolve(), refused = false, announces = null;
 // What was typed before the page had joined its rooms.
 const unsaid = [];
+// How many connections in a row have ended since a server last answered.
+let failures = 0;
 const continuity = new Continuity();
 
 // Sends a text to the server. Requests can overtake each other, so each waits for the one before.
@@ -42,6 +44,7 @@ const tellRoom = (text) => {
   if (isPast) unsaid.push(words);
   // If it is refused, it is sent again later.
   else sendMessage(words);
+  chatChanged = true;
 };
 
 const join = () => {
@@ -72,6 +75,7 @@ const chatLines = {
   // This reply separates replayed events from new ones.
   alive: () => {
     isPast = false;
+    failures = 0;
     next.follow(rooms);
     carryNotes(rooms, next);
     [rooms, next] = [next, null];
@@ -105,7 +109,11 @@ const enter = (server) => {
     const blank = data.indexOf(" ");
     chatLines[data.slice(0, blank)]?.(data.slice(blank + 1));
     chatChanged = true;
-  }, () => setTimeout(() => { if (stream === own) enter((me.at + 1) % count); }, 100));
+  }, () => {
+    failures++;
+    isPast = chatChanged = true;
+    setTimeout(() => { if (stream === own) enter((me.at + 1) % count); }, 100);
+  });
   chatChanged = true;
 };
 
@@ -146,6 +154,7 @@ const showChat = () => {
     return make("li", {}, button);
   }));
   const list = $("lines"), follows = list.scrollTop + list.clientHeight > list.scrollHeight - 40;
+  showDelivery();
   list.replaceChildren(...room.lines.slice(-300).map(chatLine));
   if (follows) list.scrollTop = list.scrollHeight;
   const people = [...room.people.values()].sort((a, b) => a.name < b.name ? -1 : 1);
@@ -177,6 +186,7 @@ const openChat = () => {
 const closeChat = () => {
   stream();
   stream = null;
+  failures = 0;
   isPast = true;
 };
 
@@ -195,6 +205,7 @@ const listenChat = () => {
     const text = $("my-words").value.trimEnd();
     if (!text) return;
     if (!isSaid(text)) return showNotice("A text is at most 4096 bytes, without control characters");
+    if (unsaid.length + pending.size >= MAX_UNDELIVERED) return showNotice(`${MAX_UNDELIVERED} messages already wait for a server`);
     $("my-words").value = "";
     handleChatInput(text);
   });
