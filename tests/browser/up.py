@@ -281,7 +281,8 @@ class Page(PageTest):
             def log_message(self, *_):
                 pass
 
-        with http.server.HTTPServer(("127.0.0.1", 0), Elsewhere) as server:
+        # The browser may open a spare connection and leave it idle, which would block a single thread.
+        with http.server.ThreadingHTTPServer(("127.0.0.1", 0), Elsewhere) as server:
             threading.Thread(target=server.serve_forever, daemon=True).start()
             self.browser.open("http://127.0.0.1:%d/" % server.server_port)
             # Even with the token, which could have leaked.
