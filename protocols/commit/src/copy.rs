@@ -5,6 +5,7 @@ use crate::message::{Message, Mode};
 use crate::playlist::Playlist;
 use crate::round::Round;
 use crate::rules::Rules;
+use crate::servers::Servers;
 use crate::step::Step;
 use crate::transaction::Rank;
 use crate::{CloseReason, Commit, Cx, PLAYLIST_MAX};
@@ -81,6 +82,13 @@ impl<R: Rules> Commit<R> {
         }
         self.ledger.store_state(cx, last.clone(), &playlist);
         self.when_durable(cx, Deferred::Replace(last, playlist));
+        if self.mode != Mode::Member {
+            // The coordinator of another group may be admitting this server on its last status.
+            let linked: Servers = cx.alive().into_iter().collect();
+            for peer in linked.without(self.id).without(from).iter() {
+                self.when_durable(cx, Deferred::SendStatus(Some(peer)));
+            }
+        }
         let action = if donor {
             Deferred::FinishLocalStep(rank, Step::CatchUp)
         } else {

@@ -116,7 +116,9 @@ impl<R: Rules> Commit<R> {
         let left_behind = status.mode == Mode::Member
             && (later || report_missing)
             && !status.up.contains(self.id);
-        let left = (report_missing || self.coordinator() == Some(from))
+        // A joining server that learns of a higher rank ignores its `begin`, and would never vote.
+        let disobeys = self.is_coordinator() && status.rank > self.ledger.rank;
+        let left = (report_missing || disobeys || self.coordinator() == Some(from))
             && self.members.contains(from)
             && status.mode == Mode::Out
             && status.rank >= self.ledger.rank;
@@ -133,11 +135,15 @@ impl<R: Rules> Commit<R> {
             before.mode == Mode::Member
                 || before.up_as_of < status.up_as_of && status.up_as_of < task.map(|work| work.rank)
         });
+        // Whether the sender has copied the playlist of another coordinator meanwhile.
+        let position = status.report.position();
+        let has_strayed = position != self.ledger.report.position()
+            && before.is_some_and(|before| before.report.position() != position);
         let task = task.map(|work| work.kind);
-        // The sender obeys no coordinator of a lower rank.
+        // The sender obeys no coordinator of a lower rank, or its admission rests on old facts.
         let refuses = matches!(task, Some(Kind::Admit { .. }))
             && status.mode != Mode::Member
-            && (status.rank > self.ledger.rank || was_member);
+            && (status.rank > self.ledger.rank || was_member || has_strayed);
         let elected = self.elected_by(&status);
         if self.mode == Mode::Out && elected.is_some() {
             // This server is no member, which the members must know to elect another one.
@@ -271,7 +277,11 @@ impl<R: Rules> Commit<R> {
                 && status.report.may_have_decided()
                 && !self.ledger.report.may_have_decided()
             {
+                let before = self.ledger.up_as_of;
                 self.remember_group(cx, &status);
+                if self.ledger.up_as_of != before {
+                    self.withdraw();
+                }
             }
             self.when_durable(cx, Deferred::SendStatus(None));
         }
@@ -300,6 +310,18 @@ impl<R: Rules> Commit<R> {
                 self.seek_membership(cx);
             }
             Kind::Admit { .. } => self.admit_again(cx),
+        }
+    }
+
+    /// Stops forming or joining a group, because the log now names another one. As a member, this
+    /// server would continue that other group without its playlist.
+    fn withdraw(&mut self) {
+        self.work = None;
+        if self.installing.take().is_some()
+            && let Some(rank) = &mut self.ledger.rank
+        {
+            // The higher rank in the next status tells the coordinator not to count on this server.
+            rank.number += 1;
         }
     }
 
@@ -337,6 +359,15 @@ impl<R: Rules> Commit<R> {
         }
     }
 
+    /// Returns whether the status of every other member says that it is one.
+    fn have_members_begun(&self) -> bool {
+        let is_member = |status: &Status| status.mode == Mode::Member;
+        let others = self.members.without(self.id);
+        others
+            .iter()
+            .all(|id| self.statuses.get(&id).is_some_and(is_member))
+    }
+
     /// Hands the coordinator role to the member that announced itself to its clients as the
     /// coordinator while recovery was blocked. Returns whether the role was handed over.
     pub(crate) fn resign(&mut self, cx: &mut Cx<'_>) -> bool {
@@ -345,13 +376,11 @@ impl<R: Rules> Commit<R> {
             self.announce(cx);
         }
         let others = self.members.without(self.id);
-        let status = |id: u32| self.statuses.get(&id);
-        let has_begun = |id: u32| status(id).is_some_and(|status| status.mode == Mode::Member);
-        let waited = |id: &u32| status(*id).is_some_and(|status| status.announced);
+        let waited = |id: &u32| self.statuses.get(id).is_some_and(|status| status.announced);
         // A forwarded request cannot be forwarded again, so run those first.
         let mut origins = self.requests.iter().map(|request| request.origin);
         let passed_on = origins.any(|origin| matches!(origin, Origin::Peer(..)));
-        if self.announced || passed_on || !others.iter().all(has_begun) {
+        if self.announced || passed_on || !self.have_members_begun() {
             return false;
         }
         let (Some(next), Some(rank)) = (others.iter().find(waited), self.ledger.rank) else {
@@ -427,7 +456,7 @@ impl<R: Rules> Commit<R> {
     }
 
     /// Admits the servers that came back and are linked with all members. Returns `true` if it has
-    /// started on that, or has instead left a group that has decided nothing in favour of an
+    /// started on that, or must instead leave a group that has decided nothing in favour of an
     /// earlier one.
     pub(crate) fn admit(&mut self, cx: &mut Cx<'_>) -> bool {
         // A new group that has decided nothing must not replace the playlist of an earlier one: it
@@ -441,7 +470,11 @@ impl<R: Rules> Commit<R> {
         if !self.ledger.report.may_have_decided()
             && (self.statuses.values().any(earlier) || !self.missing().is_empty())
         {
-            self.leave(cx);
+            // Otherwise this server would take a new member's outdated status for the end of the
+            // group, and resume the group while that member continues it.
+            if self.have_members_begun() {
+                self.leave(cx);
+            }
             return true;
         }
         let mut servers = self.members.clone();
