@@ -14,7 +14,7 @@ import sys
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[1]
-SETTINGS = ROOT / "cli/serve/src/settings.rs"
+RELEASES = ROOT / "cli/host/src/reserved.rs"
 
 
 def parse(version: str) -> tuple[int, ...]:
@@ -50,8 +50,8 @@ def changes(old: str, new: str) -> dict[Path, str]:
             texts |= replaced(path, image, renumber)
 
     latest = find(ROOT / "protocols/agents/src/format.rs", r"const LATEST: Self = Self::V(\d+);")[1]
-    texts |= replaced(SETTINGS, r"(const RELEASES: [^;]*\)),?\s*\];", rf'\1, ("{old}", {latest})];')
-    texts[SETTINGS] = subprocess.check_output(["rustfmt", "--edition=2024"], input=texts[SETTINGS], encoding="utf-8")
+    texts |= replaced(RELEASES, r"(const RELEASES: [^;]*\)),?\s*\];", rf'\1, ("{old}", {latest})];')
+    texts[RELEASES] = subprocess.check_output(["rustfmt", "--edition=2024"], input=texts[RELEASES], encoding="utf-8")
 
     texts |= replaced(ROOT / "CHANGELOG.md", rf"^## {number}", rf"## {new}\n\n\g<0>")
     section = rf"## From {old}\n\nNo further steps are needed.\n\n\g<0>"

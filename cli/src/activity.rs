@@ -1,7 +1,5 @@
-//! The summary of a passing sweep: which faults it injected, what became of its requests, and what
-//! it could not check.
+//! The summary of a passing sweep: which faults it injected, and what became of its requests.
 
-use crate::output::print_error;
 use chatroom_sim::activity::Activity;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -9,22 +7,6 @@ use std::fmt;
 
 /// The width at which lists are wrapped.
 const COLUMNS: usize = 100;
-
-/// Warns that a pass does not cover `count` histories, the value of the counter
-/// [`UNDECIDED`](chatroom_sim::linearizability::UNDECIDED). The warning goes to standard error,
-/// because users' scripts compare the standard output of passing runs.
-pub(crate) fn warn_of_undecided(count: u64) {
-    let histories = match count {
-        0 => return,
-        1 => "1 history was".to_owned(),
-        _ => format!("{count} histories were"),
-    };
-    let warning = format!(
-        "warning: {histories} not judged: the search for a linearization exceeded its budget\n\
-         hint: use more keys or fewer concurrent requests, or raise the checker's budget\n"
-    );
-    print_error(warning.as_bytes());
-}
 
 /// An [`Activity`] as it appears in the output of `sweep --json`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

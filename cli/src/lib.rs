@@ -22,7 +22,6 @@
 #![deny(missing_docs)]
 
 mod activity;
-mod advice;
 mod failures;
 mod given;
 pub mod output_format;
@@ -32,15 +31,18 @@ pub mod sim;
 pub mod simulation;
 pub mod sweep;
 
-pub use chatroom_serve::{commit_by, failure, input, logging, order, output, switch};
+#[doc(inline)]
+pub use chatroom_host::{commit_by, order};
+pub use chatroom_host::{failure, input, logging, output, switch};
 #[cfg(unix)]
-pub use chatroom_serve::{metrics, signals};
+pub use chatroom_host::{metrics, signals};
 
 use crate::failure::Failure;
 use crate::simulation::Simulation;
 use chatroom_core::{Config, Node, Protocol};
-use chatroom_serve::own;
+use chatroom_host::own;
 use chatroom_sim::subject::Subject;
+use chatroom_simulation::advice;
 use clap::{ArgMatches, Args, Command, FromArgMatches, Subcommand};
 use std::fmt::Display;
 use std::process::ExitCode;
@@ -86,8 +88,7 @@ where
 {
     let command = || commands::<A>(program, own::commands::<P>());
     let subject = |flags, matches: &ArgMatches| {
-        let mut simulation = simulation(flags);
-        simulation.options = given::options::<A>(matches);
+        let simulation = simulation(flags).selected_by(given::options::<A>(matches));
         simulation.warn_of_mistakes();
         simulation
     };

@@ -1,7 +1,7 @@
 //! A minimal `serve` command for a custom protocol. Use [`run`](crate::run) instead to get all
 //! options of `chatroom serve`.
 
-pub use chatroom_serve::process::{
+pub use chatroom_host::process::{
     CRASHED, LIMITS, Runtime, UNFINISHED, abort_on_panic, check_exposure, failure, incarnation,
     stop, stop_and_hangups,
 };
@@ -9,6 +9,7 @@ pub use chatroom_serve::process::{
 use crate::failure::Failure;
 use crate::logging::Verbosity;
 use chatroom_core::{Node, Protocol};
+use chatroom_host::parts::{self, Service};
 use clap::{Args, ValueEnum};
 use std::fmt::Display;
 use std::net::{IpAddr, SocketAddr};
@@ -121,6 +122,7 @@ impl Serve {
         options.extend(self.metrics.map(|at| format!("--metrics={at}")));
         options.extend(expose.then(|| "--expose".to_owned()));
         options.extend(insecure.then(|| "--insecure".to_owned()));
-        chatroom_serve::Serve::of(options)?.run_node(self.state.clone(), make)
+        let serve: parts::Serve = parts::parse_options(options)?;
+        serve.run_node(Service::default(), self.state.clone(), make)
     }
 }

@@ -5,7 +5,6 @@
 //! [`Commands`] contains all these commands for one [`Subject`], the system under test. A program
 //! with further commands can use them individually.
 
-use crate::activity::warn_of_undecided;
 use crate::failure::Failure;
 pub use crate::failures::{Failures, report_failure, write_error};
 use crate::failures::{print_failure, replay};
@@ -24,6 +23,7 @@ use chatroom_sim::shrink::Budget;
 use chatroom_sim::subject::{AnySubject, Subject, judge, record, run_seed, shrink_plan};
 use chatroom_sim::trace::Recorder;
 use chatroom_sim::view::Page;
+use chatroom_simulation::advice::warn_of_undecided;
 use clap::{Args, Subcommand};
 use std::fs;
 use std::ops::Range;

@@ -1,7 +1,7 @@
 //! Sweeps over many seeds, on one machine or several: [`SweepSeeds`] runs all seeds or one shard of
 //! them, [`Merge`] combines the reports of all shards.
 
-use crate::activity::{ActivityReport, warn_of_undecided};
+use crate::activity::ActivityReport;
 use crate::failure::Failure;
 use crate::failures::{Failures, report_failure};
 use crate::input::{self, duration};
@@ -10,6 +10,7 @@ use chatroom_sim::generate::Profile;
 use chatroom_sim::linearizability::UNDECIDED;
 use chatroom_sim::subject::{AnySubject, sweep_seed};
 use chatroom_sim::sweep::{SEEDS_FOR_ALL_CASES, Sweep, SweepReport};
+use chatroom_simulation::advice::warn_of_undecided;
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::{Deserialize, Serialize};

@@ -30,6 +30,7 @@ SMOKE = {
     "released": ["stored_files_of_01babe3", "stored_files_of_fa29899f"],
     "runner/ci": [],
     "runner/import_cycles": [],
+    "runner/layers": [],
     "runner/runner": [],
     "store/conformance": ["-k", "TestAgentPython"],
 }

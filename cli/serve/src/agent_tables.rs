@@ -1,10 +1,9 @@
 //! The agents (named, replicated state machines) in a cluster's configuration file, the *grid's
 //! file*: its `[agent.NAME]` TOML tables.
 
-use crate::environment::closest;
 use crate::failure::Failure;
-use crate::source::{Source, scalar};
 use chatroom_agents::{AgentSpec, AgentType, Composition};
+use chatroom_host::parts::{Source, closest, scalar};
 use std::collections::{BTreeMap, BTreeSet};
 use toml::Spanned;
 use toml::de::DeValue;
@@ -134,7 +133,7 @@ impl AgentTables {
         }
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    fn is_empty(&self) -> bool {
         self.agents.is_empty()
     }
 

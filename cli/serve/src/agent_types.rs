@@ -1,10 +1,10 @@
 //! The types of agents (replicated state machines) that a program knows, and the names of zones.
 
-use crate::process;
 use chatroom_agents::AgentType;
 use chatroom_chat::Chat;
 use chatroom_commit::Commit;
 use chatroom_core::MAX_NAME;
+use chatroom_host::parts::guard;
 use std::sync::OnceLock;
 
 static CUSTOM_TYPES: OnceLock<Vec<AgentType>> = OnceLock::new();
@@ -43,10 +43,7 @@ pub(crate) fn count_custom(types: &[AgentType]) -> usize {
 /// Wraps the types so that an agent's panic is caught. A replay needs this to behave like the
 /// recorded server.
 pub(crate) fn guarded(types: &[AgentType]) -> Vec<AgentType> {
-    types
-        .iter()
-        .map(|kind| kind.guarded(process::guard))
-        .collect()
+    types.iter().map(|kind| kind.guarded(guard)).collect()
 }
 
 /// Parses the name of a zone.

@@ -4,17 +4,19 @@
 pub use crate::agent_types::{register, types};
 
 use crate::agent_types::guarded;
-use crate::command_line;
-use crate::environment::check_environment;
 use crate::failure::Failure;
 use crate::grid_command::GridCommand;
 use crate::grid_file::GridFile;
 use crate::output;
-use crate::own;
 use crate::process;
 use crate::protocols;
 use crate::replay::replay;
+use crate::serve::Serve;
 use chatroom_agents::{AgentType, Agents};
+use chatroom_host::parts::{
+    check_environment, hide_options, read_options, recordings, refuse_options, replay_command,
+    serve_command,
+};
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches, value_parser};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -88,13 +90,11 @@ pub fn commands() -> Vec<Command> {
     let grid = grid.help("The grid file, with the agents that the recorded servers had");
     let zone = Arg::new("zone").long("zone").value_name("NAME");
     let zone = zone.help("The --zone of the recorded server, if it had one");
-    let own = own::commands::<Agents>().into_iter();
-    let own = own.map(|command| match command.get_name() {
-        "replay" => command.args([&grid, &zone]),
-        _ => command,
-    });
-    own.chain([GridCommand::augment_args(Command::new("grid")).after_long_help(None)])
-        .collect()
+    vec![
+        serve(),
+        replay_command().args([grid, zone]),
+        GridCommand::augment_args(Command::new("grid")).after_long_help(None),
+    ]
 }
 
 /// Runs one of [`commands`]. `given` is the subcommand's name and its parsed arguments. `program`
@@ -119,13 +119,23 @@ pub fn run(
     if let ("replay", given) = given {
         let path: &PathBuf = given.get_one("grid").expect("clap requires it");
         let zone = given.get_one("zone").cloned();
-        let files = given.get_many("FILE").into_iter().flatten();
-        let files: Vec<PathBuf> = files.cloned().collect();
-        return replay_agents(&files, path, zone, &types);
+        return replay_agents(&recordings(given), path, zone, &types);
     }
     process::abort_on_panic();
-    check_environment(&own::serve::<Agents>())?;
-    let mut serve = command_line::read(program, own::check::<Agents>)?;
+    check_environment(&serve())?;
+    let mut serve: Serve = read_options(program, |given, in_file| {
+        refuse_options(given, in_file, is_foreign)
+    })?;
     serve.types = types;
     protocols::agents(&serve, false)
+}
+
+fn serve() -> Command {
+    hide_options(serve_command::<Serve>(), is_foreign)
+}
+
+/// Returns whether an option belongs to `chatroom serve`, but not to a program with custom agents.
+fn is_foreign(option: &str) -> bool {
+    let kept = ["state", "record", "suspend-agent", "accept-replay"];
+    protocols::is_protocol_option(option) && !kept.contains(&option)
 }

@@ -110,7 +110,7 @@ fn warn_of_differences(file: &GridFile, id: u32, own: &ArgMatches, first: &ArgMa
                  file, for all servers",
             );
             let at = if file.sets(id, option) { id } else { 0 };
-            file.add_location(at, failure).warn();
+            file.host.add_location(at, failure).warn();
         }
     }
 }
@@ -145,9 +145,9 @@ impl GridCommand {
                 let file = GridFile::read(path)?;
                 let (first, first_options) = self.check(&file, 0)?;
                 // Most servers differ only in their addresses, so one check covers them all.
-                let mut checked = BTreeSet::from([file.check_key(0)]);
+                let mut checked = BTreeSet::from([file.host.check_key(0)]);
                 for id in 1..file.servers() {
-                    if !checked.insert(file.check_key(id)) {
+                    if !checked.insert(file.host.check_key(id)) {
                         continue;
                     }
                     let (chosen, options) = self.check(&file, id)?;
@@ -158,11 +158,11 @@ impl GridCommand {
                             format!("server {id} runs {chosen}, but server 0 runs {first}"),
                             "set `protocol` and `order` at the top of the file, for all servers",
                         );
-                        return Err(file.add_location(id, failure));
+                        return Err(file.host.add_location(id, failure));
                     }
                     warn_of_differences(&file, id, &options, &first_options);
                 }
-                let name = file.name();
+                let name = file.host.name();
                 let servers = file.servers();
                 let agents = file.all_agents(&self.types)?;
                 match agents.agents.len() {
@@ -204,11 +204,11 @@ impl GridCommand {
     fn check(&self, file: &GridFile, id: u32) -> Result<(Choice, ArgMatches), Failure> {
         let (mut serve, matches) = Serve::from_file(file, id)?;
         serve.types.clone_from(&self.types);
-        let chosen = serve.options.protocol.in_order(serve.options.order);
+        let chosen = serve.options.choice();
         protocols::check_options(&matches, |option| file.sets(id, option))
             .and_then(|()| chosen.run(&serve, true))
-            .and_then(|_| serve.options.tls.files())
-            .map_err(|failure| file.add_location(id, failure))?;
+            .and_then(|_| serve.host.tls_files())
+            .map_err(|failure| file.host.add_location(id, failure))?;
         Ok((chosen, matches))
     }
 }

@@ -2,25 +2,33 @@
 
 use crate::choice::Choice;
 use crate::commit_by::CommitBy;
-use crate::environment::{check_environment, has_variables, is_given};
 use crate::failure::Failure;
 use crate::order::Order;
 use crate::process;
 use crate::protocol_options::{Frame, VoteBy};
 use crate::serve::Serve;
-use crate::service::Service;
-use crate::settings;
+use crate::state;
 use chatroom_agents::Agents;
 use chatroom_chain::Chain;
 use chatroom_chat::Chat;
 use chatroom_commit::{Commit, Framing, Options, PaxosCommit, Vote};
-use chatroom_core::{Limits, Protocol, Services};
+use chatroom_core::{Limits, Node, Protocol, Services};
+use chatroom_host::parts::{Service, check_environment, has_variables, is_given, read_options};
 use chatroom_machine::Role;
 use chatroom_paxos::{
     ChatRoom, InitialQuorum, KeyValue, OrderedChat, Paxos, Sessions, StateMachine,
 };
-use clap::{ArgMatches, Args, ValueEnum};
+use clap::{ArgMatches, Args, Command, ValueEnum};
+use std::path::Path;
 use std::process::ExitCode;
+
+/// Runs the subcommand `serve` of `program`, which was given on the command line.
+///
+/// # Errors
+/// The options conflict, or the system denied a resource.
+pub fn run(program: impl Fn() -> Command) -> Result<ExitCode, Failure> {
+    read_options::<Serve>(program, |given, in_file| check_options(given, in_file))?.run()
+}
 
 impl Serve {
     /// Runs the server until a signal or a crash stops it.
@@ -32,13 +40,10 @@ impl Serve {
         // Building the list of options takes a quarter of the start-up time, so skip it if
         // possible.
         if has_variables() {
-            check_environment(&Self::augment_args(clap::Command::new("serve")))?;
+            check_environment(&Self::augment_args(Command::new("serve")))?;
         }
-        self.check_client_port()?;
-        self.options
-            .protocol
-            .in_order(self.options.order)
-            .run(&self, false)
+        self.host.check_client_port()?;
+        self.options.choice().run(&self, false)
     }
 }
 
@@ -126,10 +131,9 @@ pub fn check_options(matches: &ArgMatches, in_file: impl Fn(&str) -> bool) -> Re
 }
 
 fn chat(serve: &Serve, only_check: bool) -> Result<ExitCode, Failure> {
-    let options = serve.options.settings.chat();
-    let mut non_default = settings::non_default_chat(&options);
+    let mut non_default = serve.chat.non_default();
     if serve.options.framing == Frame::Length {
-        if serve.options.record.is_some() {
+        if serve.host.options.record.is_some() {
             return Err(Failure::usage(
                 "--record conflicts with --framing length, since a replay uses --framing lines",
                 "remove one of the two",
@@ -137,25 +141,27 @@ fn chat(serve: &Serve, only_check: bool) -> Result<ExitCode, Failure> {
         }
         non_default.push("--framing length".to_owned());
     }
-    let service = Service::<Chat> {
+    let service = Service {
         non_default,
-        ..Service::new(options)
+        ..Service::of::<Chat>()
     };
-    serve.serve(service, only_check)
+    serve.serve::<Chat>(serve.chat.options(), service, only_check)
 }
 
 fn commit(serve: &Serve, only_check: bool) -> Result<ExitCode, Failure> {
     match serve.options.commit {
-        CommitBy::ThreePhases => serve.serve(commit_by::<Commit>(serve), only_check),
-        CommitBy::TwoPhases | CommitBy::Paxos => {
-            serve.serve(commit_by::<PaxosCommit>(serve), only_check)
-        }
+        CommitBy::ThreePhases => commit_by::<Commit>(serve, only_check),
+        CommitBy::TwoPhases | CommitBy::Paxos => commit_by::<PaxosCommit>(serve, only_check),
     }
 }
 
-/// Returns the service for the commit protocol `P`. All commit protocols have the same options and
-/// use the same state directory.
-fn commit_by<P: Protocol<Options = Options>>(serve: &Serve) -> Service<P> {
+/// Runs the commit protocol `P`. All commit protocols have the same options and use the same state
+/// directory.
+fn commit_by<P>(serve: &Serve, only_check: bool) -> Result<ExitCode, Failure>
+where
+    P: Protocol<Options = Options>,
+    Node<P>: Send,
+{
     let options = Options {
         vote: match serve.options.vote {
             VoteBy::Command => Vote::Command,
@@ -185,12 +191,18 @@ fn commit_by<P: Protocol<Options = Options>>(serve: &Serve) -> Service<P> {
         ),
     ];
     let given = given.into_iter().filter(|(is_given, _)| *is_given);
-    Service {
+    let by = serve.options.commit;
+    // Without --state, the files are leftovers of a lab's script, which need no protection.
+    let is_kept = serve.host.options.state.is_some();
+    let service = Service {
         non_default: given.map(|(_, option)| option).collect(),
         folder: Some("commit"),
+        check_folder: is_kept
+            .then(|| Box::new(move |folder: &Path| state::check_algorithm(folder, by)) as _),
         fixed: Some("atomic commit needs the votes of all servers that it started with"),
-        ..Service::new(options)
-    }
+        ..Service::of::<P>()
+    };
+    serve.serve::<P>(options, service, only_check)
 }
 
 fn chain(serve: &Serve, only_check: bool) -> Result<ExitCode, Failure> {
@@ -199,14 +211,14 @@ fn chain(serve: &Serve, only_check: bool) -> Result<ExitCode, Failure> {
         frames_replies,
         ..Default::default()
     };
-    let service = Service::<Chain> {
+    let service = Service {
         non_default: frames_replies
             .then(|| "--framing length".to_owned())
             .into_iter()
             .collect(),
-        ..Service::new(options)
+        ..Service::of::<Chain>()
     };
-    serve.serve(service, only_check)
+    serve.serve::<Chain>(options, service, only_check)
 }
 
 fn replicated<S>(serve: &Serve, only_check: bool) -> Result<ExitCode, Failure>
@@ -234,12 +246,12 @@ where
         let members: Vec<_> = options.members.iter().map(u32::to_string).collect();
         given.push(format!("--members {}", members.join(",")));
     }
-    let service = Service::<Paxos<S>> {
+    let service = Service {
         non_default: given,
         fixed: Some("a replicated log needs a majority of the servers that it started with"),
-        ..Service::new(options)
+        ..Service::of::<Paxos<S>>()
     };
-    serve.serve(service, only_check)
+    serve.serve::<Paxos<S>>(options, service, only_check)
 }
 
 pub(crate) fn agents(serve: &Serve, only_check: bool) -> Result<ExitCode, Failure> {
@@ -251,11 +263,10 @@ pub(crate) fn agents(serve: &Serve, only_check: bool) -> Result<ExitCode, Failur
     };
     let has_custom_types = crate::agent_types::count_custom(&serve.types) > 0;
     let calls = has_custom_types.then(|| *serve.calls.get_or_init(|| Box::leak(Box::default())));
-    let mut composition =
-        file.all_agents(&serve.options.recovery.supervise(&serve.types, calls))?;
-    serve.options.recovery.check(&composition)?;
-    if serve.options.record.is_some()
-        && let Some((option, _)) = serve.options.recovery.given().next()
+    let mut composition = file.all_agents(&serve.recovery.supervise(&serve.types, calls))?;
+    serve.recovery.check(&composition)?;
+    if serve.host.options.record.is_some()
+        && let Some((option, _)) = serve.recovery.given().next()
     {
         return Err(Failure::usage(
             format!(
@@ -266,23 +277,30 @@ pub(crate) fn agents(serve: &Serve, only_check: bool) -> Result<ExitCode, Failur
     }
     composition.own_zone = serve.options.zone.clone().unwrap_or_default();
     let has_groups = composition.services(0).is_some();
-    let id = if has_groups { serve.site()?.id } else { 0 };
+    let id = if has_groups { serve.host.id()? } else { 0 };
+    let check_folder =
+        Some(Box::new(move |folder: &Path| state::check_groups(folder, has_groups)) as _);
     let Some(services) = composition.services(id) else {
-        return serve.serve(Service::<Agents>::new(composition), only_check);
+        let service = Service {
+            check_folder,
+            ..Service::of::<Agents>()
+        };
+        return serve.serve::<Agents>(composition, service, only_check);
     };
     let fixed = Some("its group agents need the number of servers that they started with");
-    if serve.options.record.is_some() {
+    if serve.host.options.record.is_some() {
         return Err(Failure::usage(
             "--record: a server with group agents can't be recorded",
             "remove --record, or remove the group agents",
         ));
     }
-    let service = Service::<Services> {
+    let service = Service {
         fixed,
         folder: Some(Agents::WORD),
-        ..Service::new(services)
+        check_folder,
+        ..Service::of::<Services>()
     };
-    serve.serve(service, only_check)
+    serve.serve::<Services>(services, service, only_check)
 }
 
 /// Returns the value of an option as on the command line.

@@ -1,13 +1,10 @@
-//! Replays a recording: feeds the recorded inputs to a fresh node, and compares its outputs.
+//! Replays recordings whose headers have the chat's options.
 
 use crate::failure::Failure;
-use crate::output::print_line;
-use crate::settings;
+use crate::settings::chat_options;
 use chatroom_chat::Options;
-use chatroom_core::{Node, Protocol};
-use chatroom_record::{Failure as ReplayFailure, ReplayReport};
-use std::fs::File;
-use std::path::{Path, PathBuf};
+use chatroom_core::Protocol;
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 /// Replays recordings of servers that ran the protocol `P`. For each, prints a summary or the first
@@ -20,81 +17,5 @@ pub fn replay<P: Protocol>(
     files: &[PathBuf],
     options: impl Fn(Options) -> P::Options,
 ) -> Result<ExitCode, Failure> {
-    let mut status = ExitCode::SUCCESS;
-    for path in files {
-        let shown = path.display();
-        match replay_one::<P>(path, &options) {
-            Ok(Ok(report)) => print_line(format_args!("{shown}: {report}"))?,
-            Ok(Err(difference)) => {
-                status = ExitCode::FAILURE;
-                print_line(format_args!("{shown}: {difference}"))?;
-            }
-            Err(reason) => {
-                let hint = "`chatroom serve --record FILE` makes a recording";
-                status = Failure::denied(format!("{shown}: {reason}"), hint).report();
-            }
-        }
-    }
-    Ok(status)
-}
-
-/// Replays one recording. The inner error describes the first output that differs, and the outer
-/// error says why the file cannot be replayed.
-fn replay_one<P: Protocol>(
-    path: &Path,
-    options: impl Fn(Options) -> P::Options,
-) -> Result<Result<ReplayReport, String>, String> {
-    let file = File::open(path).map_err(|error| error.to_string())?;
-    let mut recorded_by = String::new();
-    let mut unknown = Vec::new();
-    let replayed = chatroom_record::replay(file, |header| {
-        if settings::has_agents(header) && P::WORD != "agents" {
-            return Err(
-                "the recorded server ran agents: give their grid's file with --grid".into(),
-            );
-        }
-        let (config, version) = settings::parse_with(header, &options)?;
-        recorded_by = version;
-        unknown = settings::unknown(header);
-        let mut server = Node::<P>::new(config).map_err(|error| error.to_string())?;
-        let number = recorded_by.split('+').next();
-        let mut releases = settings::RELEASES.iter().copied();
-        if let Some((release, of_agents)) = releases.find(|(known, _)| Some(*known) == number) {
-            let messages = if settings::has_agents(header) {
-                of_agents
-            } else {
-                P::VERSION
-            };
-            server = server.with_release(release, messages);
-        }
-        Ok(if recorded_by == settings::WITHOUT_LIMITS {
-            server.without_limits().without_client_budget()
-        } else if recorded_by.ends_with(settings::WITHOUT_BUDGET) {
-            server.without_client_budget()
-        } else if let Some(bytes) = settings::client_memory(header)? {
-            server
-                .with_client_memory(bytes)
-                .map_err(|error| error.to_string())?
-        } else {
-            server
-        })
-    });
-    let mut what = match replayed {
-        Ok(report) => return Ok(Ok(report)),
-        Err(ReplayFailure::Differs(difference)) => difference.to_string(),
-        Err(error) => return Err(error.to_string()),
-    };
-    if recorded_by != settings::VERSION {
-        what.push_str(&format!(
-            "\n(recorded by version {recorded_by}, replayed by version {})",
-            settings::VERSION
-        ));
-    }
-    if !unknown.is_empty() {
-        let names = unknown.join(", ");
-        what.push_str(&format!(
-            "\n(its header sets {names}, which this version does not know)"
-        ));
-    }
-    Ok(Err(what))
+    chatroom_host::parts::replay::<P>(files, &|header| chat_options(header).map(&options))
 }

@@ -1,12 +1,18 @@
-//! The command `chatroom serve`: a server's options together with the grid's file that they name.
+//! The command `chatroom serve`: the host's options, and those of our protocols.
 
+use crate::choice::Choice;
 use crate::failure::Failure;
 use crate::grid_file::GridFile;
-use crate::options::ServeOptions;
-use crate::supervisor::Calls;
+use crate::protocol_options::ProtocolOptions;
+use crate::settings::ChatLimits;
+use crate::supervisor::{Calls, Recovery};
 use chatroom_agents::AgentType;
-use clap::parser::ValueSource;
-use clap::{ArgMatches, Args, FromArgMatches};
+use chatroom_core::{Node, Protocol};
+use chatroom_host::parts::{self, ServeCommand, Service};
+use clap::{ArgMatches, Args, Command, FromArgMatches};
+use std::fmt::Display;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
 use std::sync::OnceLock;
 
 /// Run one server of a grid.
@@ -55,7 +61,13 @@ EXIT STATUS
     5  the stored state (--state) is damaged, or does not match the options or the program")]
 pub struct Serve {
     #[command(flatten)]
-    pub(crate) options: ServeOptions,
+    pub(crate) options: ProtocolOptions,
+    #[command(flatten)]
+    pub(crate) host: parts::Serve,
+    #[command(flatten)]
+    pub(crate) chat: ChatLimits,
+    #[command(flatten)]
+    pub(crate) recovery: Recovery,
     /// The contents of the grid's file.
     #[arg(skip)]
     pub(crate) file: Option<GridFile>,
@@ -65,9 +77,6 @@ pub struct Serve {
     /// Tracks calls into custom agents for the watchdog. Unset if the server runs no custom types.
     #[arg(skip)]
     pub(crate) calls: OnceLock<&'static Calls>,
-    /// Whether the routes come from the command line or the environment, not from the file.
-    #[arg(skip)]
-    pub(crate) has_own_routes: bool,
 }
 
 impl Serve {
@@ -76,15 +85,12 @@ impl Serve {
     /// # Errors
     /// Names the first invalid option.
     pub fn of(options: impl IntoIterator<Item = String>) -> Result<Self, Failure> {
-        let command = ServeOptions::command().no_binary_name(true);
-        let matches = command.try_get_matches_from(options);
-        let serve = matches.and_then(|matches| Self::from_arg_matches(&matches));
-        serve.map_err(|error| Failure::usage(error.to_string().trim_end(), "see `serve --help`"))
+        parts::parse_options(options)
     }
 
     /// Returns the options of server `id` as set in the file, without the environment.
     pub(crate) fn from_file(file: &GridFile, id: u32) -> Result<(Self, ArgMatches), Failure> {
-        let options = ServeOptions::command();
+        let options = parts::without_environment::<Self>();
         let line = ["serve", "--grid", "FILE", "--id", &id.to_string()].map(str::to_owned);
         let matches = file.set_defaults(id, options).try_get_matches_from(line);
         let serve = matches.and_then(|matches| Ok((Self::from_arg_matches(&matches)?, matches)));
@@ -94,7 +100,7 @@ impl Serve {
                 "each option can have only one value in a file",
             )
         })?;
-        serve.file = Some(file.clone());
+        serve.use_grid(file.clone(), &matches);
         Ok((serve, matches))
     }
 
@@ -106,49 +112,96 @@ impl Serve {
     /// # Errors
     /// The file cannot be read, is invalid, or has no such server.
     pub fn read_grid(&self, given: &ArgMatches) -> Result<Option<(GridFile, u32)>, Failure> {
-        let is_given = |id| given.value_source(id) == Some(ValueSource::CommandLine);
-        let Some(path) = &self.options.grid else {
-            if is_given("id") {
-                return Err(Failure::usage(
-                    "--id conflicts with ID, N and PORT",
-                    "--id selects a server in a grid's file: use it with --grid",
-                ));
-            }
-            return Ok(None);
-        };
-        if self.options.servers.is_some() {
-            return match given.value_source("grid") {
-                Some(ValueSource::CommandLine) => Err(Failure::usage(
-                    "--grid conflicts with ID, N and PORT",
-                    "the grid's file contains these values: use --id instead",
-                )),
-                _ => Ok(None),
-            };
-        }
-        if is_given("host") || is_given("base_port") {
-            return Err(Failure::usage(
-                "--grid conflicts with --host and --base-port",
-                "the grid's file contains the addresses: --listen and --clients override them",
-            ));
-        }
-        let file = GridFile::read(path)?;
-        let id = self.options.own_id()?;
-        if id >= file.servers() {
-            return Err(Failure::usage(
-                format!("{} has no server {id}", path.display()),
-                format!("its servers are 0 to {}", file.servers() - 1),
-            ));
-        }
-        Ok(Some((file, id)))
+        self.host.read_grid_with(given, GridFile::read)
     }
 
     /// Attaches the grid's file to this server. `given` must have been parsed with the file's
     /// options as defaults: see [`GridFile::set_defaults`].
     pub fn use_grid(&mut self, file: GridFile, given: &ArgMatches) {
+        self.host.use_grid(file.host.clone(), given);
         self.file = Some(file);
-        self.has_own_routes = matches!(
-            given.value_source("route"),
-            Some(ValueSource::CommandLine | ValueSource::EnvVariable)
-        );
+    }
+
+    /// Runs a custom node until a signal or a crash stops it. `make` builds the node from the
+    /// server's id, the number of servers and the [incarnation](crate::process::incarnation()).
+    /// `state` is the directory for the node's files. The options for limits and timeouts have no
+    /// effect.
+    ///
+    /// # Errors
+    /// The options conflict, `make` fails, or the system denied a resource.
+    pub fn run_node<P, E>(
+        &self,
+        state: Option<PathBuf>,
+        make: impl FnOnce(u32, u32, u64) -> Result<Node<P>, E>,
+    ) -> Result<ExitCode, Failure>
+    where
+        P: Protocol,
+        Node<P>: Send,
+        E: Display,
+    {
+        let service = self.complete(Service::default());
+        self.host.run_node(service, state, make)
+    }
+
+    /// Like [`run_node`](Self::run_node), but calls `tap` with each event of the protocol before
+    /// the server sends or stores anything that follows from that event.
+    ///
+    /// # Errors
+    /// As `run_node`.
+    pub fn run_tapped<P, E>(
+        &self,
+        state: Option<PathBuf>,
+        make: impl FnOnce(u32, u32, u64) -> Result<Node<P>, E>,
+        tap: impl FnMut(&P::Event) + Send + 'static,
+    ) -> Result<ExitCode, Failure>
+    where
+        P: Protocol,
+        Node<P>: Send,
+        E: Display,
+    {
+        let service = self.complete(Service::default());
+        self.host.run_tapped(service, state, make, tap)
+    }
+
+    /// Adds to `service` what the host must know of these options while the server runs.
+    pub(crate) fn complete(&self, service: Service) -> Service {
+        let warnings = self.recovery.given().map(|(option, agent)| {
+            format!("running with {option} {agent}: remove the option once the agent is repaired")
+        });
+        let calls = self.calls.get().copied();
+        let started_with = self.file.clone();
+        let reread = move |path: &Path| {
+            let file = GridFile::read(path)?;
+            let is_edited = started_with
+                .as_ref()
+                .is_some_and(|old| !file.has_agents_of(old));
+            let warning = "the file has other agents or servers now: `chatroom grid apply` puts that into effect";
+            Ok((file.host, is_edited.then_some(warning)))
+        };
+        Service {
+            warnings: warnings.collect(),
+            running_call: calls.map(|calls| Box::new(|| calls.running()) as _),
+            // In the chain replication lab, the number of servers is only an upper bound for the
+            // ids of future replicas.
+            has_spare_ids: self.options.protocol == Choice::Chain && self.file.is_none(),
+            reread: Some(Box::new(reread)),
+            ..service
+        }
+    }
+}
+
+impl ServeCommand for Serve {
+    type File = GridFile;
+
+    fn read_grid(&self, given: &ArgMatches) -> Result<Option<(GridFile, u32)>, Failure> {
+        self.read_grid(given)
+    }
+
+    fn set_defaults(file: &GridFile, id: u32, serve: Command) -> Command {
+        file.set_defaults(id, serve)
+    }
+
+    fn use_grid(&mut self, file: GridFile, given: &ArgMatches) {
+        self.use_grid(file, given);
     }
 }

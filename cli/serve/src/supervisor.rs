@@ -5,8 +5,8 @@
 
 use crate::agent_types;
 use crate::failure::Failure;
-use crate::process;
 use chatroom_agents::{AgentType, Composition, Supervisor};
+use chatroom_host::parts::{self, guard};
 use clap::Args;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -105,8 +105,8 @@ struct ProcessSupervisor {
 impl Supervisor for ProcessSupervisor {
     fn call(&self, agent: &str, function: &'static str, code: &mut dyn FnMut()) -> bool {
         match self.calls {
-            Some(calls) => calls.record(agent, function, || process::guard(code)),
-            None => process::guard(code),
+            Some(calls) => calls.record(agent, function, || guard(code)),
+            None => guard(code),
         }
     }
 
@@ -120,15 +120,35 @@ impl Supervisor for ProcessSupervisor {
 }
 
 /// One call into an agent's code.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Call {
-    /// A sequence number, which lets the watchdog tell one long call from many short ones.
+#[derive(Debug, Default)]
+struct Call {
     number: u64,
-    pub(crate) agent: String,
-    pub(crate) function: &'static str,
+    agent: String,
+    function: &'static str,
     /// The agent that is sending a message to `agent`, if this call is nested in a call into that
     /// sender.
-    pub(crate) sender: Option<String>,
+    sender: Option<String>,
+}
+
+impl Call {
+    fn describe(&self) -> parts::Call {
+        let Self {
+            agent, function, ..
+        } = self;
+        let remedy = match &self.sender {
+            Some(sender) => format!(
+                "--suspend-agent {agent},{sender} because the log of {sender} has the message, then fix {agent}"
+            ),
+            None => format!("--suspend-agent {agent}, then fix or delete the agent"),
+        };
+        parts::Call {
+            number: self.number,
+            report: format!("agent {agent} hangs in `{function}`, which blocks this server"),
+            remedy: format!(
+                "restart all servers with {remedy}: see docs/operating/recovery.md in Chatroom's source"
+            ),
+        }
+    }
 }
 
 /// The latest call of a server into an agent's code, for the watchdog to sample. Recording one
@@ -164,7 +184,9 @@ impl Calls {
     }
 
     /// Returns the call that began last, if it or a call around it has not returned yet.
-    pub(crate) fn running(&self) -> Option<Call> {
-        self.is_running.load(Relaxed).then(|| self.latest().clone())
+    pub(crate) fn running(&self) -> Option<parts::Call> {
+        self.is_running
+            .load(Relaxed)
+            .then(|| self.latest().describe())
     }
 }

@@ -1,0 +1,32 @@
+//! The parts from which Chatroom's own programs assemble a `serve` command with further options.
+//! This is not a stable interface: its users depend on an exact version of this crate.
+
+pub use crate::replay::replay;
+pub use crate::reserved::has_agents;
+pub use crate::subcommand::{recordings, replay_command};
+
+#[cfg(all(unix, feature = "tls"))]
+pub use crate::tls::{SupervisorCertificate, overdue_list, watch_credentials};
+#[cfg(unix)]
+pub use crate::{
+    client_addresses::client_address,
+    command_line::{
+        ServeCommand, parse_options, read_options, without_empty_variables, without_environment,
+    },
+    environment::{check_environment, closest, has_variables, is_given},
+    grid::format_ids,
+    grid_file::{GridFile, parse_grid_name},
+    liveness::Call,
+    options::{ServeOptions, expecting},
+    process::guard,
+    serve::Serve,
+    service::Service,
+    source::{Source, scalar},
+    state::default_state_directory,
+    subcommand::{hide_options, refuse_options, serve_command},
+};
+
+/// The header of a recording.
+pub mod settings {
+    pub use crate::settings::{VERSION, WITHOUT_LIMITS, header, parse, unknown, value};
+}

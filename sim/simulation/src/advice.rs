@@ -1,0 +1,36 @@
+//! Warnings for the author of a protocol. This is not a stable interface.
+
+use chatroom_core::{Config, Node, Protocol};
+use chatroom_sim::observer::Violation;
+use std::fmt::Display;
+use std::io::{self, Write};
+
+/// Prints [`Node::advice`].
+pub fn warn_of_mistakes<P: Protocol>(config: &Config<P::Options>) {
+    // Unlike `catch_unwind`, this keeps the panic's message off standard error.
+    let catch = |call: &mut dyn FnMut()| _ = Violation::unless_panics("advice", [], call);
+    // The check may call a method that panics.
+    if cfg!(panic = "unwind") {
+        Node::<P>::advice(config, &catch).into_iter().for_each(warn);
+    }
+}
+
+/// Warns that a pass does not cover `count` histories, the value of the counter
+/// [`UNDECIDED`](chatroom_sim::linearizability::UNDECIDED). The warning goes to standard error,
+/// because users' scripts compare the standard output of passing runs.
+pub fn warn_of_undecided(count: u64) {
+    let histories = match count {
+        0 => return,
+        1 => "1 history was".to_owned(),
+        _ => format!("{count} histories were"),
+    };
+    warn(format_args!(
+        "{histories} not judged: the search for a linearization exceeded its budget\n\
+         hint: use more keys or fewer concurrent requests, or raise the checker's budget"
+    ));
+}
+
+/// Prints a warning. Unlike `eprintln!`, this is visible in a passing test.
+pub(crate) fn warn(text: impl Display) {
+    _ = io::stderr().write_all(format!("warning: {text}\n").as_bytes());
+}

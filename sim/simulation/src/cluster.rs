@@ -1,0 +1,49 @@
+//! The view of a run that is passed to properties.
+
+use chatroom_core::{Node, Protocol};
+use chatroom_sim::names::Host;
+use chatroom_sim::observer::Context;
+
+/// The servers and clients at one moment of a simulated run.
+pub struct Cluster<'a, P: Protocol> {
+    pub(crate) server: &'a dyn Fn(Host) -> Option<&'a P>,
+    pub(crate) size: u16,
+    pub(crate) requests: &'a [String],
+    pub(crate) unanswered: usize,
+}
+
+impl<'a, P: Protocol> Cluster<'a, P> {
+    /// Returns the number of servers, including those that are down.
+    #[must_use]
+    pub fn size(&self) -> usize {
+        self.size.into()
+    }
+
+    /// Returns the id and the state of each server that is running.
+    pub fn servers(&self) -> impl Iterator<Item = (u32, &'a P)> + use<'a, P> {
+        let server = self.server;
+        (0..self.size).filter_map(move |id| Some((id.into(), server(Host(id))?)))
+    }
+
+    /// Returns all lines that clients have sent so far, in order. A server may not have read a line
+    /// yet, and never will if it crashes first.
+    #[must_use]
+    pub const fn requests(&self) -> &'a [String] {
+        self.requests
+    }
+
+    /// Returns how many requests are unanswered on the connections that were opened after the last
+    /// fault and the last start. Each line from a server counts as one answer.
+    #[must_use]
+    pub const fn unanswered(&self) -> usize {
+        self.unanswered
+    }
+}
+
+/// Returns the state of a host's server, or `None` if it is down.
+pub(crate) fn server<'a, P: Protocol>(
+    context: &'a Context<'_, Node<P>>,
+    host: Host,
+) -> Option<&'a P> {
+    context.machine(host).map(Node::protocol)
+}

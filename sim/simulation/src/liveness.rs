@@ -1,0 +1,91 @@
+//! Decides whether correct servers must have recovered by the end of a run.
+//!
+//! Shrinking removes restarts and repairs, and moves the end of the run. The deadline therefore
+//! follows from what happens in the run, and not from the generator's schedule.
+
+use chatroom_machine::{Duration, Instant};
+use chatroom_sim::observer::Event;
+use chatroom_sim::plan::{Change, Connects, DiskFault, Plan};
+use std::collections::BTreeMap;
+
+#[derive(Debug)]
+pub(crate) struct Liveness {
+    recovery_time: Duration,
+    heal: Instant,
+    /// The time of the heal, or of a later fault, start or request.
+    quiet_since: Instant,
+    /// Whether a fault may last beyond the heal, so that no progress can be expected.
+    has_lasting_fault: bool,
+    /// The number of unanswered requests on each connection that no fault has affected.
+    unanswered: BTreeMap<u64, usize>,
+}
+
+impl Liveness {
+    pub(crate) const fn new(plan: &Plan, recovery_time: Duration) -> Self {
+        Self {
+            recovery_time,
+            heal: plan.phases.heal,
+            quiet_since: plan.phases.heal,
+            has_lasting_fault: false,
+            unanswered: BTreeMap::new(),
+        }
+    }
+
+    pub(crate) fn is_due(&self, now: Instant) -> bool {
+        !self.has_lasting_fault && now >= self.quiet_since + self.recovery_time
+    }
+
+    pub(crate) fn unanswered(&self) -> usize {
+        self.unanswered.values().sum()
+    }
+
+    pub(crate) fn observe<E>(&mut self, now: Instant, event: &Event<'_, E>) {
+        let lines = |bytes: &[u8]| bytes.iter().filter(|byte| **byte == b'\n').count();
+        if let Event::Change { change } = event {
+            // The heal does not make a client read again.
+            self.has_lasting_fault |= matches!(change, Change::StopReading(_, true))
+                || (now >= self.heal && !is_transient(change));
+        } else if let Event::Started { .. } | Event::Ended { .. } = event {
+            self.quiet_since = self.quiet_since.max(now);
+            self.unanswered.clear();
+        } else if let Event::ClientOpened { link, .. } = event
+            && now > self.heal
+        {
+            self.unanswered.insert(*link, 0);
+        } else if let Event::ClientSent { link, bytes, .. } = event {
+            self.quiet_since = self.quiet_since.max(now);
+            if let Some(count) = self.unanswered.get_mut(link) {
+                *count += lines(bytes);
+            }
+        } else if let Event::ClientReceived { link, bytes, .. } = event
+            && let Some(count) = self.unanswered.get_mut(link)
+        {
+            *count = count.saturating_sub(lines(bytes));
+        } else if let Event::ClientLost { link, .. } | Event::ClientClosed { link, .. } = event {
+            self.unanswered.remove(link);
+        }
+    }
+}
+
+/// Returns whether a change leaves no fault behind, except that a server may be down.
+fn is_transient(change: &Change) -> bool {
+    use DiskFault::{Full, Hang, PowerCut, Slow};
+    change.client().is_some()
+        || matches!(
+            change,
+            Change::Heal
+                | Change::Start(_)
+                | Change::Kill(..)
+                | Change::Resume(_)
+                | Change::Mend(_)
+                | Change::Unclog(_)
+                | Change::Lag(_, Duration::ZERO)
+                | Change::Connects(_, Connects::Work)
+                | Change::Buffer(_, 0)
+                | Change::ExhaustDescriptors(_, false)
+                | Change::Disk(
+                    _,
+                    PowerCut | Slow(Duration::ZERO) | Hang(false) | Full(false)
+                )
+        )
+}

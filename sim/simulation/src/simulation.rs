@@ -1,0 +1,250 @@
+//! The builder of a simulation, and its implementation of the simulator's traits.
+
+use crate::checker::{Check, Checker, EventCheck, Observed};
+use crate::cluster::Cluster;
+use crate::{advice, workload};
+use chatroom_core::{Config, Node, Protocol};
+use chatroom_machine::Duration;
+use chatroom_sim::engine::{Spawn, World};
+use chatroom_sim::generate::Profile;
+use chatroom_sim::linearizability::{Linearizability, Model};
+use chatroom_sim::names::Host;
+use chatroom_sim::observer::Observer;
+use chatroom_sim::plan::{MAX_HOSTS, Plan, PlanError, fault};
+use chatroom_sim::random::Choice;
+use chatroom_sim::sometimes::Sometimes;
+use chatroom_sim::subject::Subject;
+use std::fmt;
+use std::sync::Arc;
+
+/// Enough to replace broken links at the default timeouts, and to elect a leader after many split
+/// votes.
+const RECOVERY_TIME: Duration = Duration::from_millis(4_000);
+
+pub(crate) type Request = Arc<dyn Fn(u64, Choice) -> String + Send + Sync>;
+type Configure<O> = Arc<dyn Fn(&mut Config<O>) + Send + Sync>;
+pub(crate) type Assertion<P> = (&'static str, Arc<dyn Fn(&Cluster<'_, P>) + Send + Sync>);
+type NewCheck<P> = Arc<dyn Fn(&Plan) -> Box<dyn Check<P>> + Send + Sync>;
+
+/// A simulation of the protocol `P`: its workload, and the properties that every run must satisfy.
+///
+/// A property is a function that panics if it is violated, usually through `assert!`. Its name
+/// appears in reports and in the names of saved plans.
+///
+/// A protocol without checksums cannot survive corrupted messages or files. Runs with such faults
+/// therefore check only that servers neither panic nor flood the network with messages. Only the
+/// `bytes` profile generates these faults.
+#[must_use]
+pub struct Simulation<P: Protocol> {
+    pub(crate) request: Request,
+    settings: Vec<Configure<P::Options>>,
+    pub(crate) servers: Option<u16>,
+    pub(crate) recovery_time: Duration,
+    pub(crate) always: Vec<Assertion<P>>,
+    pub(crate) eventually: Vec<Assertion<P>>,
+    pub(crate) checks: Vec<NewCheck<P>>,
+    /// The command-line options that select this simulation, for the commands that reports suggest.
+    options: String,
+}
+
+impl<P: Protocol + 'static> Simulation<P> {
+    /// Creates a simulation in which clients send the lines that `request` returns, without the
+    /// newline. A mix of reads and writes on a few keys finds the most bugs.
+    ///
+    /// The first argument of `request` is a number that is unique within the run, for use as an id
+    /// or a value. The second is its only source of randomness. A [`Choice`] always gives the same
+    /// value, so derive a new one for each decision, as in `choice.on("key").below(2)`.
+    pub fn new<R: fmt::Display>(
+        request: impl Fn(u64, Choice) -> R + Send + Sync + 'static,
+    ) -> Self {
+        Self {
+            request: Arc::new(move |id, choice| request(id, choice).to_string()),
+            settings: Vec::new(),
+            servers: None,
+            recovery_time: RECOVERY_TIME,
+            always: Vec::new(),
+            eventually: Vec::new(),
+            checks: Vec::new(),
+            options: String::new(),
+        }
+    }
+
+    /// Changes each server's configuration before it starts, for example to set the protocol's
+    /// options. [`Config::observe`] is on.
+    pub fn configure(
+        mut self,
+        configure: impl Fn(&mut Config<P::Options>) + Send + Sync + 'static,
+    ) -> Self {
+        self.settings.push(Arc::new(configure));
+        self
+    }
+
+    /// Fixes the number of servers. By default the seed chooses 2 to 7, and shrinking leaves at
+    /// least 2.
+    ///
+    /// # Panics
+    /// If `count` is below 2 or above [`MAX_HOSTS`].
+    pub fn servers(mut self, count: u16) -> Self {
+        assert!(
+            (2..=MAX_HOSTS).contains(&count),
+            "a simulation of {count} servers: expected 2 to {MAX_HOSTS}"
+        );
+        self.servers = Some(count);
+        self
+    }
+
+    /// Sets how long servers may take to reach the states that [`eventually`](Self::eventually)
+    /// requires. The default is 4 seconds. Runs last correspondingly longer.
+    pub fn recovery_time(mut self, time: Duration) -> Self {
+        self.recovery_time = time;
+        self
+    }
+
+    /// Adds a safety property of the servers' states, which is checked after every step. A server
+    /// counts as running once it has recovered its records and [started](Protocol::start).
+    pub fn always(
+        mut self,
+        name: &'static str,
+        check: impl Fn(&Cluster<'_, P>) + Send + Sync + 'static,
+    ) -> Self {
+        self.always.push((name, Arc::new(check)));
+        self
+    }
+
+    /// Adds a liveness property, which is checked at the end of a run.
+    ///
+    /// The property is checked only if the [recovery time](Self::recovery_time) has passed since
+    /// the last fault, start and request, and a majority of the servers is running. A protocol that
+    /// needs more servers should return early from `check` if [some are down](Cluster::servers).
+    pub fn eventually(
+        mut self,
+        name: &'static str,
+        check: impl Fn(&Cluster<'_, P>) + Send + Sync + 'static,
+    ) -> Self {
+        self.eventually.push((name, Arc::new(check)));
+        self
+    }
+
+    /// Adds a safety property of the events that servers [emit](chatroom_core::Context::emit).
+    ///
+    /// `check` receives its own state, the server's id and the event. The state starts at its
+    /// default value in each run, and survives server crashes.
+    pub fn on_event<S: Default + 'static>(
+        self,
+        name: &'static str,
+        check: impl Fn(&mut S, u32, &P::Event) + Send + Sync + 'static,
+    ) -> Self {
+        let check = Arc::new(check);
+        self.observer(move |_| EventCheck::new(name, Arc::clone(&check)))
+    }
+
+    /// Checks that the replies to clients are [linearizable](chatroom_sim::linearizability).
+    pub fn linearizable<M: Model + 'static>(mut self, checker: Linearizability<M>) -> Self {
+        self.checks
+            .push(Arc::new(move |_| Box::new(checker.clone())));
+        self
+    }
+
+    /// Adds a checker that sees everything in a run, including messages, faults and disk writes.
+    /// `new` creates the checker for each run.
+    pub fn observer<O: Observer<Node<P>> + 'static>(
+        mut self,
+        new: impl Fn(&Plan) -> O + Send + Sync + 'static,
+    ) -> Self {
+        self.checks
+            .push(Arc::new(move |plan| Box::new(Observed(new(plan)))));
+        self
+    }
+
+    /// Sets the command-line options that select this simulation.
+    #[doc(hidden)]
+    pub fn selected_by(mut self, options: String) -> Self {
+        self.options = options;
+        self
+    }
+
+    /// Prints warnings about common mistakes in the protocol.
+    #[doc(hidden)]
+    pub fn warn_of_mistakes(&self) {
+        advice::warn_of_mistakes::<P>(&self.config(&Spawn {
+            host: Host(0),
+            incarnation: 0,
+            hosts: self.servers.unwrap_or(3),
+            seed: 0,
+        }));
+    }
+
+    fn config(&self, args: &Spawn) -> Config<P::Options> {
+        let mut config = Config {
+            seed: args.seed,
+            incarnation: u64::from(args.incarnation) + 1,
+            observe: true,
+            ..Config::new(args.host.0.into(), args.hosts.into())
+        };
+        for configure in &self.settings {
+            configure(&mut config);
+        }
+        config
+    }
+}
+
+impl<P: Protocol + 'static> World for Simulation<P> {
+    type Machine = Node<P>;
+
+    fn spawn(&self, args: &Spawn) -> Node<P> {
+        Node::new(self.config(args))
+            .unwrap_or_else(|error| panic!("the configuration is invalid: {error}"))
+    }
+}
+
+impl<P: Protocol + 'static> Subject for Simulation<P> {
+    type World = Self;
+    type Judge = Checker<P>;
+
+    fn plan(&self, seed: u64, profile: Profile) -> Plan {
+        workload::plan(self, seed, profile)
+    }
+
+    fn prepare(&self, plan: &Plan) -> Result<(Self, Checker<P>), PlanError> {
+        match self.servers {
+            Some(count) if count != plan.hosts => {
+                fault(0, format!("{} servers: expected {count}", plan.hosts))
+            }
+            // No sweep tests a lone server, so a shrunk plan with one could fail for a new reason.
+            None if plan.hosts < 2 => fault(0, "1 server: expected at least 2".to_owned()),
+            Some(_) | None => Ok((self.clone(), Checker::new(self, plan))),
+        }
+    }
+
+    fn options(&self) -> String {
+        self.options.clone()
+    }
+
+    fn sometimes(checker: Checker<P>) -> Sometimes {
+        checker.coverage()
+    }
+}
+
+// Deriving this would require the protocol itself to be `Clone`.
+impl<P: Protocol> Clone for Simulation<P> {
+    fn clone(&self) -> Self {
+        Self {
+            request: Arc::clone(&self.request),
+            settings: self.settings.clone(),
+            servers: self.servers,
+            recovery_time: self.recovery_time,
+            always: self.always.clone(),
+            eventually: self.eventually.clone(),
+            checks: self.checks.clone(),
+            options: self.options.clone(),
+        }
+    }
+}
+
+impl<P: Protocol> fmt::Debug for Simulation<P> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Simulation")
+            .field("protocol", &P::WORD)
+            .finish_non_exhaustive()
+    }
+}

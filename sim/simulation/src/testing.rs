@@ -1,0 +1,105 @@
+//! Runs a [`Simulation`] in a `#[test]`.
+
+use crate::Simulation;
+use crate::advice::{warn, warn_of_undecided};
+use chatroom_core::Protocol;
+use chatroom_sim::failure::Failure;
+use chatroom_sim::generate::Profile;
+use chatroom_sim::linearizability::UNDECIDED;
+use chatroom_sim::observer::Violation;
+use chatroom_sim::plan::Plan;
+use chatroom_sim::shrink::Budget;
+use chatroom_sim::subject::{AnySubject, sweep_seed};
+use chatroom_sim::sweep::{Sweep, SweepReport};
+use std::ops::Range;
+use std::path::Path;
+use std::time::Duration;
+
+/// Where a test saves the plan of a failure, relative to the package's folder.
+const FAILURES: &str = "sim-failures";
+
+impl<P: Protocol + 'static> Simulation<P> {
+    /// Runs one simulation for each seed, and asserts that none violates a property. Prints
+    /// warnings to standard error about anything that could not be checked, and about common
+    /// mistakes in the protocol.
+    ///
+    /// # Panics
+    /// If there are no seeds, or if a run violates a property. The panic message is then the report
+    /// of the first violation, and the shrunk plan is saved in the `sim-failures` directory.
+    #[track_caller]
+    pub fn assert_passes(&self, profile: Profile, seeds: Range<u64>) {
+        assert!(!seeds.is_empty(), "the range {seeds:?} has no seed");
+        self.warn_of_mistakes();
+        let report = self.sweep(profile, seeds);
+        if let Some((seed, violation)) = report.first {
+            let failure = Failure::of_seed(self, seed, profile, Budget::default(), "");
+            let Some(failure) = failure else {
+                panic!(
+                    "seed {seed} violated {}, but passed when it ran again: the protocol or a \
+                     property is not deterministic",
+                    violation.property
+                );
+            };
+            panic!("{failure}\n{}", save(failure.clone()));
+        }
+        warn_of_undecided(report.sometimes.get(UNDECIDED));
+        for case in report.sometimes.missing() {
+            warn(format_args!("this case never occurred: {case}"));
+        }
+    }
+
+    /// Asserts that a saved plan, such as `include_str!("old-bug.plan")`, violates no property.
+    /// Prints warnings to standard error about anything that could not be checked.
+    ///
+    /// # Panics
+    /// If `plan` is not a valid plan, or if it violates a property. The panic message is then the
+    /// report of the violation.
+    #[track_caller]
+    pub fn assert_plan_passes(&self, plan: &str) {
+        let no_shrinking = Budget {
+            runs: 0,
+            time: Duration::ZERO,
+        };
+        let failure = Plan::parse(plan.as_bytes()).and_then(|plan| {
+            let verdict = self.verdict(&plan)?;
+            if verdict.violation.is_some() {
+                return Failure::of_plan(self, &plan, no_shrinking, "");
+            }
+            warn_of_undecided(verdict.sometimes.get(UNDECIDED));
+            Ok(None)
+        });
+        match failure {
+            Ok(None) => {}
+            Ok(Some(failure)) => panic!("{failure}"),
+            Err(error) => panic!("the plan is invalid: {error}"),
+        }
+    }
+
+    /// Returns the first seed that violates a property, with the violation. Use this to test that
+    /// your properties detect an injected bug.
+    #[must_use]
+    pub fn first_violation(&self, profile: Profile, seeds: Range<u64>) -> Option<(u64, Violation)> {
+        self.sweep(profile, seeds).first
+    }
+
+    /// Uses one thread, since the test harness runs tests in parallel.
+    fn sweep(&self, profile: Profile, seeds: Range<u64>) -> SweepReport {
+        let sweep = Sweep {
+            seeds,
+            jobs: 1,
+            time: None,
+        };
+        sweep.run(|seed| sweep_seed(self, seed, profile), &mut |_| {})
+    }
+}
+
+/// Saves a failure's plan, and returns the end of its report.
+fn save(mut failure: Failure) -> String {
+    match failure.save(Path::new(FAILURES)) {
+        Ok(()) => format!(
+            "plan: {}\nreplay it with `Simulation::assert_plan_passes` or `sim replay`",
+            failure.path.unwrap_or_default().display()
+        ),
+        Err(error) => format!("cannot write to {FAILURES}: {error}\n{}", failure.plan),
+    }
+}

@@ -1,0 +1,81 @@
+//! What the clients of a [`Simulation`] send, and how long its runs last.
+
+use crate::simulation::{Request, Simulation};
+use chatroom_core::{MASTERS, Protocol};
+use chatroom_machine::{Duration, ListenerId};
+use chatroom_sim::generate::{Commands, MS, PlanBuilder, Profile, generate, generate_for};
+use chatroom_sim::names::Host;
+use chatroom_sim::plan::{Change, Plan};
+use chatroom_sim::random::Choice;
+use std::cell::Cell;
+
+/// The client that connects after the faults have ended. Client 0 sends requests until then.
+const FINAL_CLIENT: u8 = 1;
+/// How many requests that client sends to each server.
+const FINAL_REQUESTS: u64 = 4;
+/// More than a client needs to connect, or to send a request.
+const CLIENT_DELAY: Duration = Duration::from_millis(100);
+
+struct Workload {
+    request: Request,
+    next_id: Cell<u64>,
+    has_volumes: bool,
+    recovery_time: Duration,
+}
+
+pub(crate) fn plan<P: Protocol>(simulation: &Simulation<P>, seed: u64, profile: Profile) -> Plan {
+    let recovery_time = simulation.recovery_time;
+    let setup = |_: &mut Plan, _, _| Workload {
+        request: simulation.request.clone(),
+        next_id: Cell::new(1),
+        has_volumes: !P::VOLUMES.is_empty(),
+        recovery_time,
+    };
+    let mut plan = match simulation.servers {
+        Some(count) => generate_for(count, seed, profile, setup),
+        None => generate(seed, profile, setup),
+    };
+    // Last until the liveness deadline.
+    for event in &plan.events {
+        if matches!(event.change, Change::Start(_) | Change::Say(..)) {
+            let deadline = event.at + CLIENT_DELAY + recovery_time;
+            plan.phases.end = plan.phases.end.max(deadline);
+        }
+    }
+    plan
+}
+
+impl Commands for Workload {
+    const NAME: &'static str = "simulation";
+    const LISTENER: ListenerId = MASTERS;
+
+    fn burst(&self, _: u8, choice: Choice, count: u64) -> Vec<u8> {
+        let line = |index| {
+            let id = self.next_id.replace(self.next_id.get() + 1);
+            (self.request)(id, choice.at(index)) + "\n"
+        };
+        (0..count).map(line).collect::<String>().into_bytes()
+    }
+
+    fn has_volumes(&self) -> bool {
+        self.has_volumes
+    }
+
+    fn add_requests(&self, builder: &mut PlanBuilder<'_, Self>, host: Host) {
+        let choice = builder.choice.on("requests").at(host.0.into());
+        for index in 0..choice.on("count").between(4, 24) {
+            let at = builder.moment(choice.on("at").at(index));
+            builder.say(host, 0, at, self.burst(0, choice.at(index), 2));
+        }
+    }
+
+    /// Sends these requests halfway through the recovery, when the servers are usually ready to carry
+    /// them out.
+    fn add_final_requests(&self, builder: &mut PlanBuilder<'_, Self>, host: Host) {
+        let choice = builder.choice.on("final").at(host.0.into());
+        let at = builder.heal + 200 * MS + self.recovery_time.as_micros() / 2;
+        let requests = self.burst(FINAL_CLIENT, choice, FINAL_REQUESTS);
+        builder.open(host, FINAL_CLIENT, at);
+        builder.say(host, FINAL_CLIENT, at + CLIENT_DELAY.as_micros(), requests);
+    }
+}
