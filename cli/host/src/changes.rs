@@ -1,32 +1,14 @@
-//! Detects changes of files.
+//! Waits for changes of files.
 
+use crate::file_version::{Version, version};
 use notifications::Notifications;
-use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::thread;
 use std::time::Duration;
 
 /// The polling interval where inotify is not available. It is also the delay between a notification
 /// and the check of the files.
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-
-/// Identifies the contents of a file by device, inode, ctime (seconds and nanoseconds) and length.
-/// `None` if the file's metadata cannot be read.
-///
-/// The mtime would not do: `cp -p`, `tar`, `rsync` and `touch` copy or set it, so a new file may
-/// have the mtime of the old one.
-pub(crate) type Version = Option<(u64, u64, i64, i64, u64)>;
-
-pub(crate) fn version(path: &Path) -> Version {
-    let found = path.metadata().ok()?;
-    Some((
-        found.dev(),
-        found.ino(),
-        found.ctime(),
-        found.ctime_nsec(),
-        found.len(),
-    ))
-}
 
 /// A set of watched files, with the version that each had at the last check.
 #[derive(Debug)]

@@ -38,7 +38,7 @@ pub mod order;
 
 #[cfg(unix)]
 mod addresses;
-#[cfg(unix)]
+#[cfg(all(unix, feature = "tls"))]
 mod changes;
 #[cfg(unix)]
 mod client_addresses;
@@ -50,6 +50,8 @@ mod config;
 mod descriptors;
 #[cfg(unix)]
 mod environment;
+#[cfg(unix)]
+mod file_version;
 #[cfg(unix)]
 mod grid;
 #[cfg(unix)]

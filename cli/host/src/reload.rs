@@ -1,7 +1,7 @@
 //! Reloads the grid's file on SIGHUP and, with `--watch-grid`, whenever it changes.
 
-use crate::changes::{Version, version};
 use crate::failure::Failure;
+use crate::file_version::{Version, version};
 use crate::grid_file::GridFile;
 use crate::serve::Serve;
 use crate::site::{Route, Site, apply_routes};
