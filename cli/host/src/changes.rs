@@ -116,6 +116,7 @@ mod tests {
     use super::*;
     use std::fs;
     use std::os::unix::fs::symlink;
+    use std::path::Path;
     use std::time::Instant;
 
     /// Waits for a change that `change` makes after the wait has begun.
