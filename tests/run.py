@@ -1,11 +1,13 @@
 #!/usr/bin/env python3
 """Builds and runs the tests.
 
-    python3 tests/run.py [--servers | --long | --all] [--verbose] [WORD...]
+    python3 tests/run.py [--core | --servers | --long | --all] [--verbose] [WORD...]
 
 By default these are the unit, documentation and property tests, stored samples, the simulator's saved plans and
 pinned seeds, and a few smoke tests on real processes. --servers runs the other tests on real servers, --long those
-marked `#[ignore]` for being slow, and --all everything. runner/suites.py says what belongs where.
+marked `#[ignore]` for being slow, and --all everything. --core tests only the core, the chat, the runtimes, the
+simulator and the chat lab. runner/suites.py says what belongs where. With --core or a WORD, only what the chosen
+suites need is built.
 
 Suites run side by side, since many wait for servers. What a suite prints is shown if it fails. With CI=true,
 a suite also fails if it skips a test, unless runner/skips.py allows that.
@@ -21,9 +23,9 @@ import sys
 import time
 
 from runner import report, skips
-from runner.cargo import ROOT, Build, test_targets
+from runner.cargo import ROOT, test_targets
 from runner.execution import execute, interruptible
-from runner.suites import SLOW_TESTS, Tier, choose, find_suites
+from runner.suites import SLOW_TESTS, Tier, build_for, choose, find_suites
 
 # A suite that takes this many seconds hangs. The slowest needs a few minutes on a busy machine.
 TIME_LIMIT = 1200
@@ -42,6 +44,8 @@ def parse_options() -> argparse.Namespace:
     tiers = parser.add_mutually_exclusive_group()
     tiers.add_argument("--all", dest="tier", action="store_const", const=Tier.ALL,
                        help="also run the slow tests, and all tests on real servers")
+    tiers.add_argument("--core", dest="tier", action="store_const", const=Tier.CORE,
+                       help="build and test only the core, the chat, both runtimes, the simulator and the chat lab")
     tiers.add_argument("--servers", dest="tier", action="store_const", const=Tier.SERVERS,
                        help="run only the tests on real servers, with the default's build")
     tiers.add_argument("--long", dest="tier", action="store_const", const=Tier.LONG,
@@ -66,13 +70,7 @@ def main() -> int:
             return 2
     chosen = choose(suites, options.tier, options.words)
 
-    if options.tier in (Tier.LONG, Tier.ALL):
-        build = Build.full()
-    elif options.words or options.tier is Tier.SERVERS:
-        # Their suites may also need the examples.
-        build = Build.quick(only=[])
-    else:
-        build = Build.quick(only=[suite.target for suite in chosen if suite.target])
+    build = build_for(chosen, options.tier, options.words)
     # The tests start hundreds of interpreters. With PYTHONDONTWRITEBYTECODE, each would compile these again.
     for package in ("cli/python/chatroom", "lab"):
         compileall.compile_dir(ROOT / package, quiet=2)

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field, replace
 from fnmatch import fnmatch
 from pathlib import Path
 
-from .cargo import BENCHMARKS, ROOT, Build, Target
+from .cargo import BENCHMARKS, EXAMPLES, PROGRAM, ROOT, TEST, Build, Target, commands, select
 from .execution import Job
 
 # Suites on real servers and real time. So are all others in tests/, except those in `SMOKE`.
@@ -36,9 +36,20 @@ SMOKE = {
 }
 # These programs combine unrelated modules to shorten the build. Each module is a suite, such as operations/tls.
 COMBINED = ["commands", "hostile", "operations", "services"]
+# The packages that `--core` tests, by their folders. It also runs the chat lab's scripts.
+CORE = ["machine", "core", "protocols/chat", "driver", "driver/storage", "runtime-std", "runtime-smol", "sim",
+        "sim/simulation", "sim/classic", "sim/process"]
+# The suites that run examples, and the package that has those.
+RUN_EXAMPLES = {
+    **dict.fromkeys(["commands/embedding", "commands/examples", "commands/raft", "commands/what_if"], "chatroom"),
+    **dict.fromkeys(["entities/benchmark", "entities/rust", "entities/verdicts"], "chatroom-entity"),
+    "store/conformance": "chatroom-client",
+}
+# The suites in Python that never run the program.
+WITHOUT_PROGRAM = ["runner/*", "cli/python/dialogues", "cli/python/entity_*", "manual/static"]
 # The suites that take longest begin first.
-SLOWEST = ["conformance", "sim/worlds/suite", "sim/commands/*", "network", "documentation", "released",
-           "cli/python/*", "entities/*"]
+SLOWEST = ["conformance", "sim/classic/suite", "sim/worlds/suite", "sim/commands/*", "network", "documentation",
+           "released", "cli/python/*", "entities/*"]
 # `.ci/run lab` runs these, since they need the release build.
 LAB_TOOLS = ROOT / "tests/lab"
 PROCESSORS = os.cpu_count() or 1
@@ -48,6 +59,7 @@ class Tier(enum.Enum):
     DEFAULT = enum.auto()
     # The suites that the default leaves out, as a whole or in part, without their slow tests.
     SERVERS = enum.auto()
+    CORE = enum.auto()
     LONG = enum.auto()
     ALL = enum.auto()
 
@@ -70,9 +82,25 @@ class Suite:
     # Whether the arguments name tests, so that finding none is a mistake.
     is_part: bool = False
 
+    def runs_program(self) -> bool:
+        """Returns whether it is in Python and runs `chatroom`. Cargo itself builds that for the suites in Rust."""
+        return self.target is None and not any(fnmatch(self.name, pattern) for pattern in WITHOUT_PROGRAM)
+
+    def needs(self) -> set[tuple[str, str]]:
+        """Returns what must be built for it, as packages with selectors."""
+        needed = {(RUN_EXAMPLES[self.name], EXAMPLES)} if self.name in RUN_EXAMPLES else set()
+        if self.target:
+            needed.add((self.target.package, self.target.selector()))
+        if self.runs_program() and not os.environ.get("CHATROOM_TEST_BINARY"):
+            needed.add(("chatroom", PROGRAM))
+        return needed
+
     def job(self, build: Build, tier: Tier) -> Job:
         if self.target is None:
-            program = os.environ.get("CHATROOM_TEST_BINARY") or build.programs["chatroom"]
+            # With a name that is no file, a suite that is wrongly listed fails in every kind of run.
+            program = "/no/program/for/suites/in/WITHOUT_PROGRAM"
+            if self.runs_program():
+                program = os.environ.get("CHATROOM_TEST_BINARY") or build.programs["chatroom"]
             return Job(self.name, [sys.executable, *self.arguments], self.folder, {
                 "CHATROOM_TEST_BINARY": program,
                 "LAB_BINARY": program,
@@ -84,7 +112,7 @@ class Suite:
             "CARGO_MANIFEST_DIR": str(self.folder),
             "RUST_TEST_THREADS": str(4 * PROCESSORS if waits else PROCESSORS),
         }
-        if tier is Tier.DEFAULT:
+        if tier in (Tier.DEFAULT, Tier.CORE):
             # The same cases each time, so that only a change makes them fail. `--all` draws new ones.
             environment["PROPTEST_RNG_SEED"] = os.environ.get("PROPTEST_RNG_SEED", "0")
         command = [build.tests[self.target.source], *SLOW_TESTS.get(tier, []), *self.arguments]
@@ -92,10 +120,21 @@ class Suite:
 
 
 class Documentation(Suite):
-    """The examples in the crates' documentation."""
+    """The examples in the documentation of the packages that `arguments` select, or else of all."""
+
+    def needs(self) -> set[tuple[str, str]]:
+        # Its own command builds the libraries.
+        return set()
 
     def job(self, build: Build, tier: Tier) -> Job:
-        return Job(self.name, [*build.command, "--doc"], self.folder, build.environment)
+        return Job(self.name, [*TEST, *(self.arguments or build.workspace), "--doc"], self.folder, build.environment)
+
+
+class Lab(Suite):
+    """The chat lab's scripts, for which the chat's own server is enough."""
+
+    def needs(self) -> set[tuple[str, str]]:
+        return set()
 
 
 def is_default(name: str, source: Path) -> bool:
@@ -127,7 +166,7 @@ def python_suite(path: Path, prefix: str) -> Suite:
 def lab_suite(runtime: str) -> Suite:
     options = ["--no-build", "--strict", f"--runtime={runtime}", f"--jobs={PROCESSORS}"]
     output = ROOT / "target/test_output" / runtime
-    return Suite(f"lab/{runtime}", ROOT, True, [str(LAB_TOOLS / "untimed.py"), *options, f"--output={output}"])
+    return Lab(f"lab/{runtime}", ROOT, True, [str(LAB_TOOLS / "untimed.py"), *options, f"--output={output}"])
 
 
 def find_suites(targets: list[Target]) -> list[Suite]:
@@ -143,6 +182,16 @@ def find_suites(targets: list[Target]) -> list[Suite]:
     return sorted(suites, key=lambda suite: [not fnmatch(suite.name, pattern) for pattern in SLOWEST])
 
 
+def core(suites: list[Suite]) -> list[Suite]:
+    """Returns the suites of the packages in `CORE`, their documentation, and the chat lab."""
+    folders = [ROOT / folder for folder in CORE]
+    packages = {suite.target.package for suite in suites if suite.target and suite.folder in folders}
+    return [
+        replace(suite, arguments=select(packages)) if isinstance(suite, Documentation) else suite
+        for suite in suites if suite.folder in folders or isinstance(suite, (Documentation, Lab))
+    ]
+
+
 def choose(suites: list[Suite], tier: Tier, words: list[str]) -> list[Suite]:
     """Returns the suites to run. One that a word selects runs as a whole."""
     if tier is Tier.LONG:
@@ -151,6 +200,8 @@ def choose(suites: list[Suite], tier: Tier, words: list[str]) -> list[Suite]:
         suites = [suite for suite in suites if not (suite.target and suite.target.package in BENCHMARKS)]
     if tier is Tier.SERVERS:
         suites = [suite for suite in suites if not suite.is_default or SMOKE.get(suite.name)]
+    if tier is Tier.CORE:
+        suites = core(suites)
     if words:
         return [suite for suite in suites if any(word in suite.name for word in words)]
     if tier is not Tier.DEFAULT:
@@ -159,3 +210,18 @@ def choose(suites: list[Suite], tier: Tier, words: list[str]) -> list[Suite]:
         replace(suite, arguments=suite.arguments + SMOKE[suite.name], is_part=True) if SMOKE.get(suite.name) else suite
         for suite in suites if suite.is_default
     ]
+
+
+def build_for(chosen: list[Suite], tier: Tier, words: list[str]) -> Build:
+    """Builds what the `chosen` suites need."""
+    build = Build(is_quick=tier not in SLOW_TESTS)
+    if words or tier is Tier.CORE:
+        for command in commands(needed for suite in chosen for needed in suite.needs()):
+            build.add(command)
+    else:
+        # One command keeps all processors busy. Only the default tests run no examples.
+        build.add_workspace([suite.target for suite in chosen if suite.target and tier is Tier.DEFAULT])
+    has_program = "chatroom" in build.programs or os.environ.get("CHATROOM_TEST_BINARY")
+    if not has_program and any(isinstance(suite, Lab) for suite in chosen):
+        build.add_chat_server()
+    return build

@@ -2,17 +2,24 @@
 
 import subprocess
 import unittest
-from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[2]
+from tests.runner import cargo, suites
+from tests.runner.cargo import ROOT
+
 SIMULATION = {"core", "machine", "sim", "simulation", "storage"}
+CLASSIC = {"chain", "chat", "classic-worlds", "commit", "consensus", "paxos", "replica", "store"}
 HOST = {"core", "driver", "host", "machine", "record", "runtime-smol", "runtime-std", "storage"}
 
 
-def built_for(package):
+def tree(*options: str) -> set[str]:
+    """Returns a line for each crate that cargo compiles with these options, with its version and features."""
+    command = ["cargo", "tree", "--locked", "--prefix=none", "--format={p} {f}", *options]
+    return set(subprocess.check_output(command, cwd=ROOT, text=True).replace(" (*)", "").splitlines()) - {""}
+
+
+def built_for(package, edges="normal,build"):
     """Returns the crates that a build of `package` compiles: ours without their prefix, and the others."""
-    command = ["cargo", "tree", "--locked", f"--package=chatroom-{package}", "--edges=normal,build", "--prefix=none"]
-    names = {line.split()[0] for line in subprocess.check_output(command, cwd=ROOT, text=True).splitlines()}
+    names = {line.split()[0] for line in tree(f"--package=chatroom-{package}", f"--edges={edges}")}
     ours = {name for name in names if name.startswith("chatroom-")}
     return {name.removeprefix("chatroom-") for name in ours}, names - ours
 
@@ -29,3 +36,19 @@ class Layers(unittest.TestCase):
 
     def test_the_first_run_builds_only_the_chat(self):
         self.assertEqual(built_for("chat-server")[0], HOST | {"chat", "chat-server"})
+
+    def test_the_classic_worlds_and_their_tests_need_no_agents(self):
+        self.assertEqual(built_for("classic-worlds", "normal,build,dev")[0], SIMULATION - {"simulation"} | CLASSIC)
+
+    def test_the_tests_of_the_core_need_no_agents_and_no_command_line(self):
+        chosen = suites.core(suites.find_suites(cargo.test_targets()))
+        packages = {suite.target.package.removeprefix("chatroom-") for suite in chosen if suite.target}
+        built = set().union(*(built_for(package, "normal,build,dev")[0] for package in packages))
+        self.assertEqual(built, SIMULATION | CLASSIC | {"driver", "process", "runtime-smol", "runtime-std"})
+
+    def test_a_part_of_the_tests_has_the_features_of_all(self):
+        others = ["--workspace", *(f"--exclude={package}" for package in [*cargo.BENCHMARKS, cargo.FEATURES])]
+        whole = tree(*others)
+        differing = {line for line in tree(*cargo.select([])) - whole if not line.startswith(cargo.FEATURES)}
+        expected = {line for line in whole for other in differing if line.split()[:2] == other.split()[:2]}
+        self.assertEqual(differing, expected, "tools/features/Cargo.toml must enable the features of the second set")

@@ -1,6 +1,7 @@
 """tests/run.py loses no suite, reports what was skipped, and leaves no process behind."""
 
 import os
+import re
 import signal
 import sys
 import tempfile
@@ -147,9 +148,50 @@ class Tiers(unittest.TestCase):
         self.assertCountEqual(self.names(Tier.ALL), set(self.names(Tier.ALL)))
 
     def test_each_rule_names_a_suite(self):
-        for pattern in [*suites.ON_SERVERS, *suites.SMOKE, *suites.COMBINED, *suites.SLOWEST]:
+        for pattern in [*suites.ON_SERVERS, *suites.SMOKE, *suites.COMBINED, *suites.SLOWEST, *suites.RUN_EXAMPLES,
+                        *suites.WITHOUT_PROGRAM, *(f"{folder}/*" for folder in suites.CORE)]:
             self.assertTrue(any(fnmatch(suite.name, pattern) for suite in self.suites), pattern)
 
     def test_a_word_selects_a_suite_of_either_tier(self):
         self.assertNotIn("operations/tls", self.names(Tier.DEFAULT))
         self.assertCountEqual(self.names(Tier.DEFAULT, "operations/tls", "core/suite"), ["operations/tls", "core/suite"])
+
+    def built(self, tier, *words, **variables):
+        """Returns what each of cargo's commands selects for a run."""
+        printed = b'{"executable": "built", "profile": {"test": false}, "target": {"name": "chatroom"}}'
+        chosen = suites.choose(self.suites, tier, list(words))
+        with mock.patch.dict(os.environ, variables, clear=True), mock.patch.object(cargo, "ask") as ask:
+            ask.side_effect = lambda command, _: printed if "--bin=chatroom" in command else b""
+            suites.build_for(chosen, tier, list(words))
+        selects = re.compile(f"--(?:package=(?!{cargo.FEATURES})|(?=lib|bin|test|examples|workspace))(.*)")
+        return [" ".join(found[1] for found in map(selects.match, call.args[0]) if found) for call in ask.mock_calls]
+
+    def test_a_word_builds_only_what_its_suites_need(self):
+        for words, expected in {
+            "runner/": [],
+            "core/suite sim/suite chatroom_chat": ["chatroom-chat lib", "chatroom-core chatroom-sim test=suite"],
+            "operations/tls": ["chatroom test=operations"],
+            "commands/raft": ["chatroom examples", "chatroom test=commands"],
+            "entities/rust": ["chatroom-entity examples", "chatroom bin=chatroom"],
+            "lab/": ["chatroom-chat-server"],
+            "lab/ store/quota": ["chatroom bin=chatroom"],
+        }.items():
+            for tier in (Tier.DEFAULT, Tier.ALL):
+                self.assertEqual(self.built(tier, *words.split()), expected, words)
+
+    def test_a_given_program_is_not_built(self):
+        self.assertEqual(self.built(Tier.DEFAULT, "lab/", "store/quota", CHATROOM_TEST_BINARY="given"), [])
+
+    def test_a_suite_that_runs_an_example_is_listed(self):
+        for path in [*cargo.ROOT.glob("tests/*/*.rs"), *cargo.ROOT.glob("tests/*/test_*.py")]:
+            if re.search(r'\brust_example\(|with_file_name\("examples', path.read_text(encoding="utf-8")):
+                self.assertIn(f"{path.parent.name}/{path.stem.removeprefix('test_')}", suites.RUN_EXAMPLES)
+
+    def test_the_core_runs_whole_suites_without_the_whole_program(self):
+        chosen = {suite.name: suite for suite in suites.choose(self.suites, Tier.CORE, [])}
+        self.assertLess({"runtime-std/suite", "runtime-smol/suite", "lab/std", "lab/smol"}, set(chosen))
+        self.assertFalse(any(suite.is_part for suite in chosen.values()))
+        self.assertIn("--package=chatroom-core", chosen["documentation"].arguments)
+        selected = " ".join(self.built(Tier.CORE)).split()
+        self.assertIn("chatroom-chat-server", selected)
+        self.assertFalse({"chatroom", "workspace"} & set(selected))

@@ -5,7 +5,6 @@ use chatroom_process::Driven;
 use chatroom_sim::generate::Profile;
 use chatroom_sim::observer::Violation;
 use chatroom_sim::subject::{Subject, judge, run_seed};
-use chatroom_worlds::agents::AgentServers;
 use chatroom_worlds::chat::{ChatServers, server};
 use chatroom_worlds::commit;
 use chatroom_worlds::paxos::{ChatRoom, Servers};
@@ -50,8 +49,6 @@ fn sweep_with_volumes(seeds: u64) {
             profile,
             0..seeds,
         );
-        assert_eq!(found, None, "{profile}");
-        let found = first(&Driven::new(AgentServers::default()), profile, 0..seeds);
         assert_eq!(found, None, "{profile}");
     }
 }

@@ -33,14 +33,7 @@
 #![forbid(unsafe_code)]
 #![deny(missing_docs)]
 
-mod advice;
 pub mod agents;
-pub mod chain;
-pub mod chat;
-pub mod commit;
-mod explored;
-pub mod kv;
-mod monitor;
-pub mod paxos;
-pub mod services;
-mod slow;
+
+#[doc(inline)]
+pub use chatroom_classic_worlds::{chain, chat, commit, kv, paxos, services};

@@ -1,28 +1,11 @@
-//! All tests of the worlds, in one program, so that the protocols and the simulator are compiled
-//! into it once.
+//! All tests of the agents' world, in one program, so that the agents and the simulator are
+//! compiled into it once.
 
 mod agents;
 mod agents_checkers;
-mod altered;
-mod chain;
-mod chat;
-mod chat_checker;
-mod commit;
-mod committed;
-mod contract;
-mod explore;
-mod explored;
+#[cfg(unix)]
+mod driven;
 mod faulty_agents;
-mod fuzzed;
-mod generator;
-mod golden;
-mod kv;
 mod lost_disks;
 mod monitors;
-mod mutants;
 mod operated;
-mod paxos;
-mod scripts;
-mod services;
-mod teaching;
-mod view;

@@ -5,6 +5,7 @@
 
 use super::availability::{Availability, TRUE_ERRORS};
 use super::clients::{Exchange, ONE_REPLY, Pipeline, Request};
+use super::decoder::AgentsDecoder;
 use super::history::History;
 use super::locks::Locks;
 use super::reads::Reads;
@@ -12,9 +13,9 @@ use super::retries::Retries;
 use super::scenario::{Scenario, is_deployed};
 use super::servers::Servers;
 use super::writes::Writes;
-use crate::monitor::{AgentsDecoder, Monitor};
 use chatroom_agents::reasons::Unanswered;
 use chatroom_agents::{Address, AgentsEvent, Answer, Composition, Fault, Reference};
+use chatroom_classic_worlds::monitor::Monitor;
 use chatroom_core::{CloseReason, ErrorCode, NodeEvent};
 use chatroom_machine::{Conn, Instant, Machine};
 use chatroom_sim::lines::LineObserver;

@@ -2,8 +2,8 @@
 //! simulator's clock.
 
 use super::scenario::initial_servers;
-use crate::slow;
 use chatroom_agents::Dependency;
+use chatroom_classic_worlds::slow;
 use chatroom_machine::{Duration, Instant};
 use chatroom_sim::names::Host;
 use chatroom_sim::plan::{Change, Connects, DiskFault, MAX_MOMENT, Plan};

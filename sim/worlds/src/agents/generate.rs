@@ -19,8 +19,8 @@
 //!   agent's handler. Bit 0 is the server's first run, and bit 1 the run after its first restart.
 
 use crate::paxos::{LAST, draw_durability};
-use crate::slow;
 use chatroom_agents::{Composition, examples::fill};
+use chatroom_classic_worlds::slow;
 use chatroom_core::MASTERS;
 use chatroom_machine::ListenerId;
 use chatroom_sim::generate::{Commands, Families, MS, PlanBuilder, Profile, add_fault};

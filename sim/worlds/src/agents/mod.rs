@@ -51,6 +51,7 @@ mod backups;
 mod chain;
 mod checker;
 mod clients;
+mod decoder;
 mod faults;
 mod generate;
 mod history;
@@ -66,12 +67,11 @@ pub use chain::{chain, changed_chain, shop};
 pub use chatroom_agents::flaws::{Defect, Flaw};
 pub use checker::{Judge, PROGRESS};
 
-use crate::advice::refused;
-use crate::monitor::AgentsDecoder;
-use crate::slow;
 use chatroom_agents::flaws::{Flawed, Options};
 use chatroom_agents::reasons::replay_refused;
 use chatroom_agents::{AgentType, Agents, AgentsEvent, Composition, Reference};
+use chatroom_classic_worlds::advice::refused;
+use chatroom_classic_worlds::slow;
 use chatroom_core::{Config, Limits, Node, Protocol, Times};
 use chatroom_sim::engine::{Spawn, World};
 use chatroom_sim::generate::Profile;
@@ -79,6 +79,7 @@ use chatroom_sim::lines::ByLine;
 use chatroom_sim::plan::{Plan, PlanError, fault};
 use chatroom_sim::sometimes::Sometimes;
 use chatroom_sim::subject::Subject;
+use decoder::AgentsDecoder;
 use scenario::Scenario;
 
 /// The key of the plan note that holds the `variant` argument of [`chain()`].

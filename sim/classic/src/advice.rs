@@ -1,0 +1,45 @@
+//! Warns about a plan (the schedule of one simulated run) that was written for another protocol.
+//! Its run would pass without testing anything.
+
+use chatroom_core::{Limits, MASTERS, Protocol};
+use chatroom_sim::names::Client;
+use chatroom_sim::plan::{Change, Plan, excerpt};
+use std::collections::BTreeMap;
+
+/// Returns a warning if clients send commands, and servers with the protocol `P` refuse them all.
+#[must_use]
+pub fn refused<P: Protocol>(plan: &Plan) -> Option<String> {
+    let mut said: BTreeMap<Client, Vec<u8>> = BTreeMap::new();
+    let mut masters = BTreeMap::new();
+    for event in &plan.events {
+        if let Change::Open(client, listener) = &event.change {
+            masters.insert(client, *listener == MASTERS);
+        } else if let Change::Say(client, bytes) = &event.change
+            && masters.get(client) == Some(&true)
+        {
+            said.entry(*client).or_default().extend(bytes);
+        }
+    }
+    let lines = said
+        .values()
+        .flat_map(|bytes| bytes.split(|byte| *byte == b'\n'));
+    let lines = lines
+        .map(<[u8]>::trim_ascii)
+        .filter(|line| !line.is_empty());
+    let mut first = None;
+    for line in lines {
+        let text = std::str::from_utf8(line).ok();
+        if line == b"status"
+            || text.is_some_and(|command| P::parse(&Limits::default(), command).is_ok())
+        {
+            return None;
+        }
+        first = first.or(Some(line));
+    }
+    let first = String::from_utf8_lossy(first?);
+    Some(format!(
+        "the servers refuse every command in it, such as {:?}: choose theirs with --protocol, or write \
+         it into the plan, as in `note protocol commit`",
+        excerpt(&first)
+    ))
+}

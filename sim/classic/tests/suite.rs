@@ -1,0 +1,23 @@
+//! All tests of the worlds, in one program, so that the protocols and the simulator are compiled
+//! into it once.
+
+mod altered;
+mod chain;
+mod chat;
+mod chat_checker;
+mod commit;
+mod committed;
+mod contract;
+mod explore;
+mod explored;
+mod fuzzed;
+mod generator;
+mod golden;
+mod kv;
+mod monitors;
+mod mutants;
+mod paxos;
+mod scripts;
+mod services;
+mod teaching;
+mod view;

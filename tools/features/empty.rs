@@ -1,0 +1,1 @@
+//! Cargo.toml says what this package is for.
