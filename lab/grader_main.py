@@ -3,7 +3,7 @@ import os
 import subprocess
 import sys
 
-from chatroom_lab import capacity, texts
+from chatroom_lab import builds, capacity, texts
 from chatroom_lab.grader_case import Case
 from chatroom_lab.grader_jobs import catch_signals
 from chatroom_lab.grader_options import arguments
@@ -59,7 +59,10 @@ def main(argv):
     catch_signals()
     limit_jobs(options)
     build = os.path.join(HERE, "build")
-    if not options.no_build and os.path.exists(build) and (options.reference or not options.submission):
+    if builds.is_on_demand():
+        if not builds.prepare_cases(options):
+            return 1
+    elif not options.no_build and os.path.exists(build) and (options.reference or not options.submission):
         if subprocess.call([build], stdout=sys.stderr) != 0:
             sys.exit("grading.py: ./build failed: see its output above")
     if options.browser:

@@ -123,7 +123,7 @@ def arguments(argv):
     parser.add_argument("--time", type=float, metavar="SECONDS",
                         help="how long a case may take (default: CHATROOM_TIMEOUT, or 120, or 300 with --seeds"
                              " or FILE)")
-    parser.add_argument("--no-build", action="store_true", help="do not build the lab's own servers first")
+    parser.add_argument("--no-build", action="store_true", help="do not rebuild the lab's own servers first")
     marking = parser.add_argument_group("marking servers that others wrote")
     marking.add_argument("--submission", action="append", metavar="DIR|ARCHIVE|LIST",
                          help="a folder with ./build, ./process and ./stopall, a ZIP or tar file of one, or a text"

@@ -7,6 +7,7 @@ PY2 = sys.version_info[0] == 2
 HERE = os.path.realpath(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 BINARY = os.path.join(HERE, "target", "release", "chatroom")
 SERVER_ONLY = os.path.join(HERE, "target", "lab", "chatroom")    # only a server, of ./build --lab
+CHAT_ONLY = os.path.join(HERE, "target", "chat", "chatroom")     # only the chat's server, of ./build --chat
 
 BLANKS = b" \t\r\n\x0b\x0c"
 RECV_BYTES = 1 << 18

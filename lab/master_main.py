@@ -5,7 +5,7 @@ import os
 import subprocess
 import sys
 
-from chatroom_lab import texts
+from chatroom_lab import builds, texts
 from chatroom_lab.master_base import labs_module
 from chatroom_lab.master_connection import Lines
 from chatroom_lab.master_constants import BINARY, HERE, RECV_BYTES, SERVER_ONLY
@@ -48,6 +48,8 @@ def ensure_built(lab):
     build = os.path.join(HERE, "build")
     if os.path.exists(BINARY) or os.environ.get("LAB_BINARY") or not os.path.exists(build):
         return True
+    if builds.is_on_demand():
+        return builds.prepare(lab.name)
     only_server = lab.name != "ovid"
     if only_server and os.path.exists(SERVER_ONLY):
         return True

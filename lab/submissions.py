@@ -29,7 +29,7 @@ from chatroom_lab.grader_selection import all_cases
 from chatroom_lab.handed_in import lines_of, names
 from chatroom_lab.installed import reworded
 from chatroom_lab.mark_sheet import MarkSheet
-from chatroom_lab.master_constants import BINARY, HERE, SERVER_ONLY, STOPALL_LIMIT
+from chatroom_lab.master_constants import BINARY, CHAT_ONLY, HERE, SERVER_ONLY, STOPALL_LIMIT
 from chatroom_lab.master_waits import now
 from chatroom_lab.texts import command_line, file_name, label, raw, shown
 
@@ -59,7 +59,7 @@ def last_line(output):
 def own_program():    # type: () -> str | None
     """Returns the real path of the program that the lab's own ./process runs, or None if it is not built."""
     named = os.environ.get("LAB_BINARY")
-    paths = [named] if named else [BINARY, SERVER_ONLY]
+    paths = [named] if named else [BINARY, SERVER_ONLY, CHAT_ONLY]
     return next((os.path.realpath(path) for path in paths if os.path.isfile(path)), None)
 
 

@@ -237,6 +237,13 @@ class Ending(unittest.TestCase):
         self.run_script("stopall")
         self.assertEqual([server.wait() for server in servers], [-15, -15])
 
+    def test_stopall_ends_servers_of_the_chat_build(self):
+        os.rename(*[os.path.join(self.checkout, "target", name) for name in ("release", "chat")])
+        open(os.path.join(self.checkout, "accepts"), "w").close()
+        server = self.launch(["./process", "0", "1", "10000"])
+        self.run_script("stopall")
+        self.assertEqual(server.wait(), -15)
+
     def test_a_variable_names_another_build(self):
         program = os.path.join(self.make("two"), "target", "release", "chatroom")
         server = self.launch(["./process", "0", "1", "10000"], marks={"LAB_BINARY": program})
