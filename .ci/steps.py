@@ -78,7 +78,10 @@ STEPS = [
     Step("lab-cases", GATE, SIDE, ".ci/lab-cases", needs="build"),
     Step("site", GATE, SIDE, "mkdocs build --strict", needs="build python-tools"),
     Step("released-build", GATE, BUILDS, ".ci/released build"),
-    Step("clippy", GATE, BUILDS, f"{BESIDE} cargo clippy --workspace --all-targets --locked -- -D warnings"),
+    # Builds of the workspace leave out the chat's own server, and the host without TLS.
+    Step("clippy", GATE, BUILDS,
+         f"export {BESIDE}; cargo clippy --workspace --all-targets --locked -- -D warnings; "
+         "cargo clippy -p chatroom-chat-server --features program --locked -- -D warnings"),
     Step("released", GATE, MAIN, ".ci/released", needs="build python released-build", packages="iproute2 curl"),
     Step("docs", GATE, MAIN, "python3 tests/manual/docs.py", needs="servers", packages="curl jq"),
     Step("seeds", GATE, SWEEPS, ".ci/sweeps fresh", needs="build"),
