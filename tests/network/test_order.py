@@ -69,6 +69,22 @@ class Order(unittest.TestCase):
                     peer.ask("broadcast second\nget")
                 self.assertEqual(log_with(master, "second"), "messages first,second")
 
+    def test_throttled_clients_do_not_count_as_busy(self) -> None:
+        for runtime in RUNTIMES:
+            with self.subTest(runtime=runtime):
+                servers, peer, master = self.start("--runtime", runtime)
+                send(peer, "broadcast " + "x" * 60_000)
+                log_with(master, "x")
+                for _ in range(10):
+                    throttled = self.connect(servers, 1)
+                    send(throttled, *["get"] * 1000)
+                    throttled.socket.recv(1)
+                    send(throttled, "get")
+                with stopped(servers, 1):
+                    send(master, "broadcast first")
+                    peer.ask("broadcast second\nalive")
+                self.assertEqual(log_with(master, "second").split(",")[1:], ["first", "second"])
+
     def test_a_query_follows_the_messages_of_peers(self) -> None:
         for runtime, client in itertools.product(RUNTIMES, ["accepted", "new"]):
             with self.subTest(runtime=runtime, client=client):

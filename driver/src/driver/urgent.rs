@@ -98,12 +98,15 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
 
     /// Starts or stops watching a connection, if it may have urgent input.
     pub(super) fn watch_client(&mut self, conn: Conn, on: bool) {
-        if let Some(Some(client)) = self.connections.get_mut(conn.slot())
-            && client.conn == conn
-            && let on = on
-            && client.is_read()
-            && client.priority == (Priority::Client { is_watched: !on })
-        {
+        let client = self
+            .connections
+            .get_mut(conn.slot())
+            .and_then(Option::as_mut);
+        let Some(client) = client.filter(|client| client.conn == conn) else {
+            return;
+        };
+        let on = on && client.is_read();
+        if client.priority == (Priority::Client { is_watched: !on }) {
             client.priority = Priority::Client { is_watched: on };
             self.system.watch(&client.socket, conn, on);
         }
