@@ -7,7 +7,7 @@ use chatroom_chat::{Chat, Options};
 use chatroom_host::failure::Failure;
 use chatroom_host::parts::{self, Serve, Service};
 use chatroom_host::process::abort_on_panic;
-use clap::error::ErrorKind;
+use clap::error::{ContextKind, ErrorKind};
 use clap::{Arg, Args, Command};
 use std::env;
 use std::process::ExitCode;
@@ -20,28 +20,29 @@ fn program() -> Command {
     let serve = Serve::augment_args(Command::new("serve")).arg(protocol);
     Command::new("chatroom")
         .version(env!("CARGO_PKG_VERSION"))
+        .propagate_version(true)
         .subcommand_required(true)
         .subcommand(serve)
 }
 
-/// Returns whether this program knows the command, its options and their values. It reports other
+/// Returns whether this program knows the command, its options and the protocol. It reports other
 /// mistakes, such as a missing argument, just as the whole program does.
 fn accepts() -> bool {
-    let program = parts::without_empty_variables(program());
-    if parts::check_environment(&self::program()).is_err() {
+    if parts::check_environment(&program()).is_err() {
         return false;
     }
+    let program = parts::without_empty_variables(program());
     match program.try_get_matches_from(env::args_os().skip(1)) {
-        // A grid's file may have any option of the whole program.
+        // A grid's file may name another protocol, and only other protocols have state.
         Ok(given) => given
             .subcommand_matches("serve")
-            .is_some_and(|serve| !serve.contains_id("grid")),
+            .is_some_and(|serve| !serve.contains_id("grid") && !serve.contains_id("state")),
+        Err(error) if error.kind() == ErrorKind::InvalidValue => error
+            .get(ContextKind::InvalidArg)
+            .is_some_and(|option| !option.to_string().starts_with("--protocol")),
         Err(error) => !matches!(
             error.kind(),
-            ErrorKind::InvalidSubcommand
-                | ErrorKind::UnknownArgument
-                | ErrorKind::InvalidValue
-                | ErrorKind::DisplayHelp
+            ErrorKind::InvalidSubcommand | ErrorKind::UnknownArgument | ErrorKind::DisplayHelp
         ),
     }
 }
