@@ -4,7 +4,7 @@ use chatroom_simulation::{CloseReason, Config, Conn, Context, Limits, NoEvent, R
 use chatroom_simulation::{Profile, Protocol, Simulation};
 
 /// Servers gossip the greatest number that any client has sent.
-struct Maximum(u64);
+pub struct Maximum(u64);
 
 impl Maximum {
     fn raise(&mut self, cx: &mut Context<'_, NoEvent>, number: u64) {
@@ -54,7 +54,8 @@ impl Protocol for Maximum {
     }
 }
 
-fn simulation() -> Simulation<Maximum> {
+/// Clients send random numbers, and in the end all servers must have the same one.
+pub fn simulation() -> Simulation<Maximum> {
     Simulation::<Maximum>::new(|_, choice| choice.below(1000)).eventually("agreement", |cluster| {
         let maxima: Vec<_> = cluster.servers().map(|(_, server)| server.0).collect();
         assert!(maxima.iter().all(|max| *max == maxima[0]), "{maxima:?}");
