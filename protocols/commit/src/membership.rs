@@ -131,9 +131,11 @@ impl<R: Rules> Commit<R> {
         // Whether the sender ignored its admission because it was a member elsewhere meanwhile.
         // With a slow disk, the sender may have left those members before its status said so.
         let before = self.statuses.get(&from);
+        let is_foreign = |rank: &Rank| rank.coordinator(self.servers) != self.id;
+        let elsewhere = status.up_as_of.filter(is_foreign);
         let was_member = before.is_some_and(|before| {
             before.mode == Mode::Member
-                || before.up_as_of < status.up_as_of && status.up_as_of < task.map(|work| work.rank)
+                || before.up_as_of < elsewhere && elsewhere < task.map(|work| work.rank)
         });
         // Whether the sender has copied the playlist of another coordinator meanwhile.
         let position = status.report.position();
