@@ -70,8 +70,8 @@ STEPS = [
     # Other steps run these tests with unittest, and the release tier runs them with pytest.
     Step("collect", GATE, BUILDS, "pytest --collect-only -qq", needs="python-tools"),
 
-    # The program that all further steps share.
-    Step("build", GATE, MAIN, "./build"),
+    # The programs that all further steps share.
+    Step("build", GATE, MAIN, "./build --chat; ./build"),
     Step("servers", GATE, MAIN, f"{PROGRAM} python3 tests/run.py --servers",
          needs="build python", packages=TEST_TOOLS),
     Step("lab", GATE, SIDE, "python3 -m unittest discover -v tests/lab", needs="build python", packages="iproute2"),

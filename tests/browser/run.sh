@@ -20,7 +20,7 @@ done
 pages=$(mktemp -d)
 trap 'rm -rf "$pages"' EXIT
 # For the whole workspace, as `cargo test` built them: other features would compile everything again.
-cargo build --profile test --quiet --locked --workspace --example diagram --example shop --bin chatroom
+cargo build --profile test --quiet --locked --workspace --exclude chatroom-chat-server --example diagram --example shop --bin chatroom
 diagram=${CARGO_TARGET_DIR:-target}/debug/examples/diagram
 for file in small.html small.svg wide.html large.html large.svg; do
     "$diagram" "${file%.*}" "$pages/$file"

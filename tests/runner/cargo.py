@@ -82,7 +82,8 @@ class Build:
 
     def __init__(self, *, is_quick: bool) -> None:
         """A quick build takes as little time as possible. Any other shares the files of `cargo test --workspace`."""
-        self.workspace = ["--workspace"]
+        # Cargo refuses `--bin=chatroom` if it selects the chat's own server, whose feature is off.
+        self.workspace = ["--workspace", "--exclude=chatroom-chat-server"]
         self.environment: dict[str, str] = {}
         if is_quick:
             self.workspace += [f"--exclude={package}" for package in BENCHMARKS]

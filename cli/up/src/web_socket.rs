@@ -166,7 +166,8 @@ mod tests {
 
     #[test]
     fn an_invalid_frame_closes_with_its_code() {
-        let (unmasked, fragmented_ping) = (b"\x89\x00".to_vec(), frame(0x09, b""));
+        let unmasked = b"\x89\x00".to_vec();
+        let fragmented_ping = frame(0x09, b"");
         for sent in [unmasked, fragmented_ping, frame(0x88, b"\x03")] {
             check(&sent, b"\x88\x02\x03\xea");
         }

@@ -193,7 +193,9 @@ impl UpSets {
             let successor = coordinator(*later);
             let is_known = up.servers.contains(&successor);
             Violation::unless(is_known, UP_SETS, [up.step, next.step], || {
-                let (earlier, later, up) = (name(*earlier), name(*later), &up.servers);
+                let earlier = name(*earlier);
+                let later = name(*later);
+                let up = &up.servers;
                 format!("server {successor} stored {later}, but the UP set of {earlier} is {up:?}")
             })?;
         }

@@ -59,9 +59,11 @@ fn direction((from, to): (u16, u16), both: bool) -> Direction {
 }
 
 fn require(holds: bool, expected: &'static str) -> Result<(), Mistake> {
-    holds
-        .then_some(())
-        .ok_or_else(|| Mistake::new(IMPOSSIBLE, "", expected))
+    if holds {
+        Ok(())
+    } else {
+        Err(Mistake::new(IMPOSSIBLE, "", expected))
+    }
 }
 
 impl Faults {
@@ -186,9 +188,11 @@ impl Master<'_> {
         });
         let message = "a crashed server is still listed: ";
         let expected = "its peers to notice within 1 s";
-        detected
-            .then_some(())
-            .ok_or_else(|| Mistake::new(message, id.to_string(), expected))
+        if detected {
+            Ok(())
+        } else {
+            Err(Mistake::new(message, id.to_string(), expected))
+        }
     }
 
     fn kill(&mut self, id: u16) {
@@ -301,9 +305,11 @@ impl Master<'_> {
         });
         let message = "the servers have not noticed the change";
         let expected = "each server to list exactly those that it can reach";
-        settled
-            .then_some(())
-            .ok_or_else(|| Mistake::new(message, "", expected))
+        if settled {
+            Ok(())
+        } else {
+            Err(Mistake::new(message, "", expected))
+        }
     }
 
     fn awake(&self) -> Vec<u16> {
