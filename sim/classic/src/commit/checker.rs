@@ -363,7 +363,15 @@ impl Judge {
             self.sometimes.hit(SPLIT);
         }
         self.open.remove(&decision.txn);
+        let seen = SeenDecision {
+            decision: decision.clone(),
+            host,
+            step,
+            failures: self.failures,
+        };
         if self.split {
+            // A recovery may record the transaction again, which does not reopen it.
+            self.decisions.entry(decision.txn).or_insert(seen);
             return Ok(());
         }
         let Decision { txn, commit, .. } = *decision;
@@ -383,12 +391,6 @@ impl Judge {
         Violation::unless(before == commit, REVERSAL, [at, step], || {
             format!("server {host} decided {decision} after deciding otherwise")
         })?;
-        let seen = SeenDecision {
-            decision: decision.clone(),
-            host,
-            step,
-            failures: self.failures,
-        };
         let first = self.decisions.entry(txn).or_insert_with(|| seen.clone());
         let same = first.decision == *decision;
         let events = [first.step, step];
