@@ -5,7 +5,6 @@ use crate::message::{Message, Mode};
 use crate::playlist::Playlist;
 use crate::round::Round;
 use crate::rules::Rules;
-use crate::servers::Servers;
 use crate::step::Step;
 use crate::transaction::Rank;
 use crate::{CloseReason, Commit, Cx, PLAYLIST_MAX};
@@ -83,11 +82,8 @@ impl<R: Rules> Commit<R> {
         self.ledger.store_state(cx, last.clone(), &playlist);
         self.when_durable(cx, Deferred::Replace(last, playlist));
         if self.mode != Mode::Member {
-            // The coordinator of another group may be admitting this server on its last status.
-            let linked: Servers = cx.alive().into_iter().collect();
-            for peer in linked.without(self.id).without(from).iter() {
-                self.when_durable(cx, Deferred::SendStatus(Some(peer)));
-            }
+            // Any coordinator may base an admission on this server's last status.
+            self.when_durable(cx, Deferred::SendStatus(None));
         }
         let action = if donor {
             Deferred::FinishLocalStep(rank, Step::CatchUp)
