@@ -96,7 +96,7 @@ pub(crate) struct Volumes {
     since: Option<Instant>,
     /// How long the disk may make no progress before it counts as stalled. Starts at the suspicion
     /// timeout and doubles after each stall, so that a grid whose disks are all slow still makes
-    /// progress. Fast writes lower it again.
+    /// progress. See also `expect_slow_writes`. Fast writes lower it again.
     stall_timeout: Duration,
     suspicion: Duration,
     /// Whether the disk has exceeded the stall timeout and completed no write since.
@@ -307,6 +307,13 @@ impl Volumes {
             .times(2)
             .min(MAX_STALL_TIMEOUT.max(self.suspicion));
         true
+    }
+
+    /// Raises the stall timeout above the latency of the write that has just ended a stall, so that
+    /// a lastingly slow disk stalls once instead of at each doubling.
+    pub(crate) fn expect_slow_writes(&mut self) {
+        let expected = Duration::from_micros(self.latency.as_micros() * 3 / 2);
+        self.stall_timeout = self.stall_timeout.max(expected.min(MAX_STALL_TIMEOUT));
     }
 
     pub(crate) const fn is_stalled(&self) -> bool {

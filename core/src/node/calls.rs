@@ -254,6 +254,10 @@ impl AnyNode<'_> {
         self.fail_if_stalled();
         let recovered = self.volumes.clear_stall();
         let next = self.volumes.stored(self.out.now, volume, count)?;
+        if recovered && self.features.fail_stop && !self.features.hosts {
+            // Each stall costs such a server all its links.
+            self.volumes.expect_slow_writes();
+        }
         if self.phase == Phase::Halted {
             return Ok(());
         }
