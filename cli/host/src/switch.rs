@@ -12,7 +12,7 @@ const OFF: [&str; 6] = ["0", "false", "no", "off", "f", "n"];
 /// that only looks like a no, such as `"false"` with its quotes, must never mean yes.
 ///
 /// ```
-/// use chatroom_serve::switch::Switch;
+/// use chatroom_host::switch::Switch;
 /// use clap::{Arg, ArgAction, Command};
 ///
 /// let open = Arg::new("open").long("open").action(ArgAction::SetTrue).value_parser(Switch);
