@@ -75,14 +75,11 @@ fn the_counter_has_a_grids_file_and_recordings() {
     let replayed = run("counter", &format!("replay {}", recording.display()));
     assert!(replayed.status.success(), "{replayed:?}");
 
-    // The options of other protocols are refused, wherever they come from.
+    // The host knows no options of our protocols, and refuses them like any unknown key.
     file.write(&(on(&[host]) + "vote = \"length\"\n"));
     let output = run("counter", &file.serve(0, ""));
     let said = text(&output.stderr);
-    assert!(
-        said.starts_with("error: --vote is an option of `chatroom serve`"),
-        "{said}"
-    );
+    assert!(said.contains("grid.toml:6: unknown key `vote`"), "{said}");
     assert_eq!(output.status.code(), Some(2));
 }
 
