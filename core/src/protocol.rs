@@ -268,7 +268,8 @@ pub trait Protocol: Sized {
     /// Returns the role that a client needs for a command. The node enforces it only if it knows
     /// the roles of its clients, as with TLS. Otherwise every client may send every command.
     ///
-    /// A line that needs more than [`Role::Read`] is also [urgent]: no message of a peer overtakes it.
+    /// A line that needs more than [`Role::Read`] is also [urgent]. The driver then reads it before
+    /// its peers' messages, as long as few clients are busy and little input waits.
     ///
     /// [urgent]: chatroom_machine::Machine::urgent_input
     #[must_use]

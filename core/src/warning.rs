@@ -36,6 +36,8 @@ pub enum Warning {
     DiskStalled,
     /// Maintenance is postponed because the disk has no space for another copy of some state.
     DiskTooFull,
+    /// Replicated state may not grow, because the disks of too many servers are nearly full.
+    DiskRefusesWrites,
     /// Replicated state is close to its quota, or has reached it.
     NearlyFull {
         /// The name of the service, agent or shard.
@@ -72,6 +74,9 @@ impl fmt::Display for Warning {
             ),
             Self::DiskTooFull => f.write_str(
                 "a snapshot or a rewrite of files waits for disk space: free some, or enlarge the disk",
+            ),
+            Self::DiskRefusesWrites => f.write_str(
+                "writes are refused for lack of disk space: delete data, or enlarge the disks",
             ),
             Self::DiskStalled => {
                 f.write_str("the disk has stored nothing for longer than the suspicion timeout")

@@ -145,6 +145,7 @@ impl Group {
             behind,
             "certificate until",
             "quota",
+            "disk",
             "",
         ];
         let rows = self.members.iter().map(|member| {
@@ -170,6 +171,7 @@ impl Group {
                 lag.map(|lag| lag.to_string()),
                 text("certificate-until"),
                 text("quota").map(|levels| levels.trim_matches(['[', ']']).to_owned()),
+                disk(member),
                 self.problem(member).map(|problem| format!("! {problem}")),
             ]
             .map(Option::unwrap_or_default)
@@ -219,6 +221,16 @@ impl Group {
 
 /// The maximum number of agents that the column `role` lists for one server.
 const MAX_AGENTS: usize = 8;
+
+/// Describes a server's lack of disk space. It may refuse writes without lacking any itself.
+fn disk(member: &Member) -> Option<String> {
+    let missing: u64 = member.field("disk-missing-bytes")?.parse().ok()?;
+    let states = member.list("disk").join(", ").replace('-', " ");
+    Some(match missing.div_ceil(1 << 20) {
+        0 => states,
+        mib => format!("{states}: {mib} MiB missing"),
+    })
+}
 
 /// Returns the role of a server with a replicated log and the leader that it follows, or the agents
 /// that it leads.
@@ -325,6 +337,14 @@ id  address          version  sees   newest link  slowest link  bytes behind
         assert!(group.is_complete());
         let table = "id  address          quota\n0   192.0.2.0:10000  store:full";
         assert_eq!(group.table(), table);
+    }
+
+    #[test]
+    fn a_lack_of_disk_space_is_shown_with_its_size() {
+        let status = "id=0 disk=[writes-refused,maintenance-waits] disk-missing-bytes=1048577";
+        let group = Group::new(vec![member(0, Some(Ok(status)))]);
+        let expected = "writes refused, maintenance waits: 2 MiB missing";
+        assert!(group.table().ends_with(expected), "{}", group.table());
     }
 
     #[test]

@@ -36,6 +36,8 @@ COLUMNS
     bytes behind              the most data that a peer has yet to deliver to this server
     slots behind              the same for a replicated log, in slots
     quota                     whether its store or ordered chat is nearly full, or full
+    disk                      whether it refuses writes, is low on space, or has maintenance that
+                              waits, and how much more space must be free
     !                         why the server did not answer, who does not see it, or why it is
                               not ready, for example because its group has no quorum
 
@@ -64,6 +66,11 @@ JSON
     receiving         the progress of incoming snapshots
     removed           the servers that have left the grid
     quota             the shards that are nearly-full (from 80 %) or full (from 99 %)
+
+    Either may have these, while disk space is short:
+
+    disk              any of writes-refused, low (but other servers have room), maintenance-waits
+    disk-missing-bytes  how much more must be free on this server's disk
 
 EXIT STATUS
     0  every server that was asked answered and is ready, and all see each other

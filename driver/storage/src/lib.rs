@@ -21,7 +21,8 @@
 //! zeroed in place if the copy might not fit.
 //!
 //! A segment with [abandoned](chatroom_machine::Machine::take_abandoned) records is replaced by a
-//! copy that has a barrier in place of each. A disk that is nearly full keeps no spare files.
+//! copy that has a barrier in place of each. A disk that is nearly full keeps no spare files,
+//! and has smaller segments.
 //!
 //! # The format, version 3
 //!

@@ -47,6 +47,10 @@ impl Spares {
         self.files.len() < MAX_SPARES
     }
 
+    pub(crate) fn size(&self) -> u64 {
+        self.files.iter().map(|spare| spare.length).sum()
+    }
+
     pub(crate) fn add(&mut self, name: String, length: u64) {
         let erased = 0;
         self.files.push_back(Spare {

@@ -39,6 +39,11 @@ pub const SEGMENT_SIZE: u64 = 8 << 20;
 /// A disk with space for fewer segments than this keeps no spare files, and preallocates nothing.
 const MIN_FREE_SEGMENTS: u64 = 8;
 
+/// On a small disk, a segment has at most the free space divided by this number, because its
+/// discarded records keep their space until all of them are discarded.
+const MIN_SEGMENTS_THAT_FIT: u64 = 32;
+const MIN_SEGMENT_SIZE: u64 = 64 << 10;
+
 /// The suffix of a file that will replace another, until it is renamed.
 const TEMP_SUFFIX: &str = ".new";
 
@@ -80,9 +85,12 @@ pub struct Store<D> {
     removed: bool,
     /// The free bytes on the disk after the last commit, if it reports them.
     free_space: Option<u64>,
+    /// The bytes that [`Store::free_space`] adds to those.
+    counts_as_free: u64,
 }
 
-/// The on-disk state of a volume. For a snapshot, only `next`, the next record's number, is used.
+/// The on-disk state of a volume. A snapshot uses only `next`, the next record's number, and
+/// `unfinished`.
 #[derive(Debug, Default)]
 struct Log {
     /// The number of the first record in each segment.
@@ -101,6 +109,8 @@ struct Log {
     batches: u64,
     next: u64,
     abandoned: AbandonedRecords,
+    /// How many bytes of the next snapshot are written.
+    unfinished: u64,
 }
 
 impl Log {
@@ -170,6 +180,7 @@ impl<D: Disk> Store<D> {
             preallocation: Preallocation::default(),
             removed: false,
             free_space: None,
+            counts_as_free: 0,
         };
         let mut names = store.disk.list().map_err(Error::Disk)?;
         names.sort_unstable();
@@ -236,10 +247,14 @@ impl<D: Disk> Store<D> {
     }
 
     /// Returns how many bytes were free after the last commit, or after the recovery. `None` if
-    /// the disk can't tell.
+    /// the disk can't tell. This includes the files of discarded records, which the store removes
+    /// before the disk is full, and an unfinished snapshot, which its machine counts as unsaved.
     #[must_use]
     pub const fn free_space(&self) -> Option<u64> {
-        self.free_space
+        match self.free_space {
+            Some(free) => Some(free.saturating_add(self.counts_as_free)),
+            None => None,
+        }
     }
 
     /// Returns how large a temporary copy may be. Half of the free space is left to other writers.
@@ -421,7 +436,7 @@ impl<D: Disk> Store<D> {
         }
     }
 
-    /// Makes a batch durable, then removes or recycles at most one discarded segment. After a
+    /// Makes a batch durable, then removes or recycles a discarded segment, if there is one. After a
     /// return without an error, all of the batch's records survive a power failure.
     ///
     /// # Errors
@@ -439,6 +454,11 @@ impl<D: Disk> Store<D> {
         }
         self.write_batch(batch)?;
         self.free_space = self.disk.free_space();
+        // Leaving out a block lets each removal raise the report, which makes the next one due.
+        let unneeded = self.unneeded.iter();
+        let unneeded = unneeded.map(|(_, length)| length.saturating_sub(BLOCK_SIZE as u64));
+        let unfinished = self.logs.iter().map(|log| log.unfinished);
+        self.counts_as_free = unneeded.chain(unfinished).sum::<u64>() + self.spares.size();
         Ok(())
     }
 
@@ -518,8 +538,14 @@ impl<D: Disk> Store<D> {
         if batch.parts.iter().any(|part| part.has_barrier) {
             return self.remove_discarded().map_err(Error::Disk);
         }
-        // Retire at most one segment per commit: deleting a large file takes longer than a sync,
-        // and delays the next batch.
+        while self.is_nearly_full()
+            && let Some((name, length)) = self.unneeded.pop_front()
+        {
+            self.retire(&name, length).map_err(Error::Disk)?;
+            self.free_space = self.free_space.map(|free| free + length);
+        }
+        // Otherwise retire at most one segment per commit: deleting a large file takes longer
+        // than a sync, and delays the next batch.
         match self.unneeded.pop_front() {
             Some((name, length)) => self.retire(&name, length),
             None if self.is_nearly_full() => self.spares.remove_all(&mut self.disk),
@@ -605,6 +631,8 @@ impl<D: Disk> Store<D> {
         self.disk
             .write(&new, offset as u64, &blocks)
             .map_err(Error::Disk)?;
+        let end = (offset + blocks.len()) as u64;
+        self.logs[part.volume.index()].unfinished = if start.is_some() { 0 } else { end };
         if let Some(start) = start {
             blocks.clear();
             encode_header(volume, part.last(), &mut blocks);
@@ -622,13 +650,15 @@ impl<D: Disk> Store<D> {
     /// Writes the records of a log to its last segment. Returns whether a new segment was created.
     fn append(&mut self, part: &Part) -> Result<bool, Error<D::Error>> {
         let preallocates = !self.is_nearly_full();
+        let fitting = self.free_space.unwrap_or(u64::MAX) / MIN_SEGMENTS_THAT_FIT;
+        let max_length = self.segment.min(fitting.max(MIN_SEGMENT_SIZE));
         let volume = &self.volumes[part.volume.index()];
         let log = &mut self.logs[part.volume.index()];
         debug_assert_eq!(log.next, part.first, "records are in order");
         log.next = part.last() + 1;
         // Abandoned records can be freed only once their segment is no longer the last.
         let has_abandoned = log.abandoned.has_any_from(log.extent().segment);
-        let continues = log.length < self.segment && !part.has_barrier && !has_abandoned;
+        let continues = log.length < max_length && !part.has_barrier && !has_abandoned;
         let segment = match log.segments.back() {
             // Keep using an empty segment, because a new one would get the same name.
             Some(first) if log.open && (continues || *first == part.first) => *first,
@@ -657,7 +687,7 @@ impl<D: Disk> Store<D> {
         if log.length > log.reserved {
             log.reserved = log.length;
             if preallocates && let Some(reserve) = self.preallocation.size_for(bytes.len() as u64) {
-                log.reserved += reserve.min(self.segment.saturating_sub(log.length));
+                log.reserved += reserve.min(max_length.saturating_sub(log.length));
                 bytes.resize((log.reserved - offset) as usize, 0);
             }
         }

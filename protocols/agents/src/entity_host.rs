@@ -44,6 +44,7 @@ mod queries;
 mod recent;
 mod reports;
 mod server;
+mod space;
 mod supervisors;
 mod waiting;
 

@@ -6,6 +6,7 @@ use crate::format::Format;
 use crate::keys::GroupId;
 use alloc::string::String;
 use alloc::vec::Vec;
+use chatroom_replica::budget::Allowance;
 
 #[derive(Debug)]
 pub(crate) enum Item<'a> {
@@ -79,8 +80,8 @@ pub(crate) enum Item<'a> {
 /// The space on a server's disk.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Space {
-    /// The free bytes.
-    pub(crate) free: u64,
+    /// Which writes it has room for. Version 0.1.3 sends and expects the free bytes instead.
+    pub(crate) allowance: Allowance,
     /// How many more MiB must be free for a rewrite of files, or 0 if none waits.
     pub(crate) missing_mib: u64,
 }
@@ -252,7 +253,7 @@ impl<'a> Item<'a> {
             }
             Self::Space(space) => {
                 out.push(82);
-                out.number(space.free);
+                out.number(space.allowance.to_number());
                 out.number(space.missing_mib);
             }
             Self::Follows(group) => {
@@ -342,7 +343,7 @@ impl<'a> Item<'a> {
             80 => Self::Scrub(from.number()?),
             81 => Self::Scrubbed(from.number()?),
             82 => Self::Space(Space {
-                free: from.number()?,
+                allowance: Allowance::from_number(from.number()?),
                 missing_mib: from.number()?,
             }),
             40 => Self::Listed(from.small()?),

@@ -105,8 +105,8 @@ pub(crate) struct Journal {
     deleted: VecDeque<(u64, Owner)>,
     /// Checkpoints replace the records below this position, however short the log is.
     expired: u64,
-    /// Whether checkpoints are due however short the log is, because soon they would not fit.
-    pub(crate) is_pressed: bool,
+    /// The same for the records whose space the disk needs.
+    pub(crate) crowded: u64,
     /// The positions of the chunks of each unfinished checkpoint.
     chunks: BTreeMap<Owner, Vec<u64>>,
     /// The positions of the chunks whose checkpoint will never end, until the driver is told.
@@ -455,9 +455,14 @@ impl Journal {
         owners.map(|(owner, _)| *owner)
     }
 
-    /// Returns the total size in bytes of all groups' latest checkpoints.
-    pub(crate) const fn checkpoints_size(&self) -> usize {
-        self.needed_size
+    /// Returns whether a checkpoint is being written, or is not durable yet.
+    pub(crate) fn is_compacting(&self) -> bool {
+        !self.open.is_empty() || !self.checkpoints.is_empty()
+    }
+
+    /// Returns the number of records that are not discarded.
+    pub(crate) fn len(&self) -> u64 {
+        self.costs.len() as u64
     }
 
     pub(crate) fn has_open_checkpoint(&self) -> bool {
@@ -533,10 +538,10 @@ impl Journal {
             ratio: LOG_RATIO,
         };
         let log = self.size.saturating_sub(self.needed_size);
+        let expired = self.expired.max(self.crowded);
         if !compaction.is_due(self.needed_size, log)
-            && !self.is_pressed
             && !is_slow_to_replay(self.needed_size, self.messages)
-            && (self.first >= self.expired || !self.needs_below(self.expired))
+            && (self.first >= expired || !self.needs_below(expired))
         {
             return Vec::new();
         }

@@ -130,6 +130,8 @@ pub use event::{AgentsEvent, Observed};
 pub use keys::BUCKETS;
 #[cfg(any(feature = "_simulation", not(feature = "_server-only")))]
 pub use reference::{Answer, Dependency, Fault, Pending, Reference, Unfinished};
+#[doc(hidden)]
+pub use server::SpaceBug;
 #[cfg(any(feature = "_simulation", not(feature = "_server-only")))]
 #[doc(hidden)]
 pub use server::injected_bugs as flaws;

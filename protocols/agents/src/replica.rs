@@ -671,6 +671,7 @@ impl Replica {
                 }
                 Log::Decided(consensus) => {
                     consensus.quorums_mut().is_stopped = self.repair.is_some();
+                    consensus.pause(env.pauses_log && self.is_stored);
                     consensus.update_candidacy(now);
                     if consensus.has_settled() {
                         proposals.open(state);

@@ -51,6 +51,7 @@ mod upgrade;
 mod usage;
 mod versions;
 
+pub use groups::SpaceBug;
 pub use operator::Order;
 
 use crate::composition::Composition;
@@ -72,6 +73,7 @@ use chatroom_core::{
     CloseReason, Config, Limits, NamedGauge, Protocol, ProtocolGauge, Receipt, Refusal, ServiceList,
 };
 use chatroom_machine::{Conn, Instant, Role, Volume, VolumeId, VolumeKind};
+use chatroom_replica::budget::Shortage;
 use clients::{AnswerWarnings, Clients};
 use denials::Denials;
 use groups::Groups;
@@ -140,13 +142,18 @@ impl Agents {
     /// Injects a bug: the server copies its state whether or not that fits on the disk.
     #[doc(hidden)]
     pub const fn ignore_free_space(&mut self) {
-        self.groups.ignores_free_space = true;
+        self.inject_space_bug(SpaceBug::IgnoresFreeSpace);
     }
 
-    /// Returns how many more bytes must be free for the maintenance that waits, or 0 if none does.
-    fn missing_space(&self) -> u64 {
+    #[doc(hidden)]
+    pub const fn inject_space_bug(&mut self, bug: SpaceBug) {
+        self.groups.space.bug = Some(bug);
+    }
+
+    fn shortage(&self) -> Shortage {
         let for_replicas = self.groups.missing_space(self.storage.room);
-        for_replicas.max(self.scrubber.missing_space)
+        let for_maintenance = for_replicas.max(self.scrubber.missing_space);
+        self.groups.shortage(&self.peers, for_maintenance)
     }
 
     const fn clients(&mut self) -> Clients<'_> {
@@ -450,17 +457,13 @@ impl Protocol for Agents {
         let mut gauges = self.report().gauges();
         gauges.extend(self.backups.gauges());
         gauges.push(self.scrubber.gauge());
-        gauges.push(ProtocolGauge::new(
-            "disk_missing_bytes",
-            "Further free bytes that a waiting checkpoint, snapshot transfer or rewrite needs",
-            self.missing_space(),
-        ));
+        gauges.extend(self.shortage().gauges());
         gauges
     }
 
     fn warnings(&self) -> Vec<chatroom_core::Warning> {
         let mut warnings = usage_warnings(&self.groups);
-        warnings.extend((self.missing_space() > 0).then_some(chatroom_core::Warning::DiskTooFull));
+        warnings.extend(self.shortage().warnings());
         warnings
     }
 

@@ -23,8 +23,8 @@ pub(crate) struct Acceptor<V> {
     /// For each record that is not durable yet, in order, the reply to send once it is. The caller
     /// bounds this queue by setting [`is_full`](Self::is_full).
     unsynced: VecDeque<Option<Answer>>,
-    /// Whether the disk's write backlog is at its limit. New proposals are ignored meanwhile, and
-    /// the leader resends them.
+    /// Whether the disk's write backlog is at its limit, or the log is paused. New proposals are
+    /// ignored meanwhile, and the leader resends them.
     pub(crate) is_full: bool,
 }
 

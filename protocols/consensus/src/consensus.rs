@@ -79,6 +79,7 @@ pub struct Consensus<V, Q> {
     disk: Disk,
     /// Whether housekeeping proposals are suppressed: see [`reserve`](Self::reserve).
     is_reserved: bool,
+    is_paused: bool,
     /// The first undecided slot at the last tick, to detect a stall.
     last_frontier: u64,
     out: Outbox<V>,
@@ -105,6 +106,7 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
             pause: config.pause,
             disk: Disk::default(),
             is_reserved: false,
+            is_paused: false,
             last_frontier: 0,
             out: Outbox(VecDeque::new()),
         }
@@ -289,7 +291,15 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
     /// Updates the latency and health of this server's disk.
     pub const fn set_disk(&mut self, disk: Disk) {
         self.disk = disk;
-        self.acceptor.is_full = disk.is_full;
+        self.acceptor.is_full = disk.is_full || self.is_paused;
+    }
+
+    /// Sets whether the log must not grow for a moment. The server then neither proposes, accepts
+    /// nor learns values, but unlike one with a [full](Disk::is_full) backlog, it may go on leading.
+    #[doc(hidden)]
+    pub const fn pause(&mut self, is_paused: bool) {
+        self.is_paused = is_paused;
+        self.set_disk(self.disk);
     }
 
     /// Sets whether to suppress housekeeping proposals, so that new slots carry only the caller's
@@ -676,7 +686,8 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
                 }
                 break;
             }
-            let Some(value) = leader.next_value(&self.group, self.is_reserved, &mut next) else {
+            let next = || if self.is_paused { None } else { next() };
+            let Some(value) = leader.next_value(&self.group, self.is_reserved, next) else {
                 break;
             };
             let message = leader.propose(now, value);
@@ -790,10 +801,10 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
     }
 
     /// Requests decided slots from a peer, unless an earlier request is still unanswered or the
-    /// disk's write backlog is at its limit.
+    /// log may not grow.
     #[cold]
     fn request_slots(&mut self, now: Instant, peer: u32) {
-        if !self.learner.is_waiting() && !self.disk.is_full {
+        if !self.learner.is_waiting() && !self.acceptor.is_full {
             self.learner.ask(now, peer);
             let from = self.log.frontier();
             self.out.send(peer, Message::Learn(from));

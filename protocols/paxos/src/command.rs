@@ -11,6 +11,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_machine::{Conn, Instant, Role};
+use chatroom_replica::budget::refusal_for_disk;
 use chatroom_replica::escape::{split_word, to_text};
 use chatroom_replica::state_machine::{Consistency, Request, StateMachine};
 use chatroom_replica::subscriptions::Subscription;
@@ -207,7 +208,13 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
                 self.handle_query(cx, client, consistency, Query::Service(query), since);
             }
             Command::Service(Request::Command(command)) => {
-                match self.encode_for_peers(&bytes_of(&command)) {
+                let command = bytes_of(&command);
+                let encoded = if self.has_disk_space_for(&command) {
+                    self.encode_for_peers(&command)
+                } else {
+                    Err((ErrorCode::Full, refusal_for_disk(S::FULL)))
+                };
+                match encoded {
                     Ok(command) => self.handle_command(cx, client, &command, since),
                     Err((code, reason)) => {
                         let refused = Query::Refused(format!("{} {reason}", code.name()));

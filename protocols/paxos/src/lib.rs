@@ -82,6 +82,7 @@ mod report;
 mod requests;
 mod rules;
 mod snapshots;
+mod space;
 mod state;
 mod timers;
 mod upgrade;
@@ -117,6 +118,7 @@ use crate::proposals::Proposals;
 use crate::reads::Reads;
 use crate::requests::Requests;
 use crate::snapshots::Snapshots;
+use crate::space::Space;
 use crate::state::State;
 use crate::timers::Timers;
 use crate::value::OVERHEAD;
@@ -197,6 +199,7 @@ pub struct Paxos<S: StateMachine, R = Sound> {
     refusal: Refusal,
     state: State<S>,
     snapshots: Snapshots<S>,
+    space: Space,
     audit: Audit,
     requests: Requests,
     reads: Reads,
@@ -310,6 +313,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
                 self.handle_checksums(cx, peer, checksums, release)
             }
             Message::Compared(slot, same) => self.handle_compared(cx, peer, slot, same),
+            Message::Allowance(allowance) => self.handle_allowance(peer, allowance),
             Message::Diverged(slot) => self.exit_diverged(cx, slot),
         }
     }
@@ -400,6 +404,7 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
             refusal: Refusal::default(),
             state: State::new(servers, first),
             snapshots: Snapshots::default(),
+            space: Space::default(),
             audit: Audit::default(),
             requests: Requests::default(),
             reads: Reads::default(),
@@ -464,6 +469,9 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
     }
 
     fn stored(&mut self, cx: &mut Cx<'_>, volume: VolumeId, next: u64) {
+        if volume == LOG {
+            self.space.budget.note_sync(self.room(cx));
+        }
         self.snapshot_stored(cx, volume, next);
         if volume == LOG {
             if self
@@ -487,6 +495,7 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
         self.consensus.handle_peer_up(peer);
         self.run(cx);
         self.confirm_again(cx, peer);
+        self.announce_allowance_to(cx, peer);
     }
 
     fn peer_version(&mut self, cx: &mut Cx<'_>, peer: u32, version: u32) {
@@ -497,6 +506,7 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
 
     fn peer_down(&mut self, cx: &mut Cx<'_>, peer: u32) {
         self.audit.forget(peer);
+        self.space.forget(peer);
         self.publish(cx, &format!("down {peer}"));
         self.consensus.handle_peer_down(peer);
     }
@@ -553,6 +563,7 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
     fn gauges(&self) -> Vec<ProtocolGauge> {
         let mut gauges = self.report().gauges();
         gauges.extend(self.usage_gauges());
+        gauges.extend(self.space.shortage.gauges());
         gauges
     }
 
@@ -561,11 +572,7 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
             .usage()
             .and_then(|usage| usage.warning(S::WORD))
             .into_iter()
-            .chain(
-                self.snapshots
-                    .wait_for_room()
-                    .then_some(Warning::DiskTooFull),
-            )
+            .chain(self.space.shortage.warnings())
             .collect()
     }
 
@@ -609,6 +616,8 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
             return;
         }
         self.review_declined(cx);
+        self.measure_space(cx);
+        self.review_space(cx);
         let mut disk = self.journal.check_disk(cx);
         disk.is_full |= self.must_spare_disk(cx);
         self.consensus.set_disk(disk);
@@ -636,6 +645,7 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
             || self.backup.is_some()
             || self.pending_change.is_some()
             || self.wants_vote()
+            || self.space.needs_ticks()
             || self.consensus.needs_ticks()
             || self.journal.recorded < self.frontier();
         if waits && self.ticks_at.is_none() {

@@ -6,6 +6,7 @@ use crate::value::{Entries, Value};
 use alloc::vec::Vec;
 use chatroom_consensus::{Ballot, Status};
 use chatroom_core::CloseReason;
+use chatroom_replica::budget::Allowance;
 use chatroom_replica::escape::split_word;
 use chatroom_replica::numbers::whole_number;
 use chatroom_replica::read_index::ReadId;
@@ -44,6 +45,9 @@ pub(crate) enum Message<'a> {
     Confirm(Ballot, u64),
     /// The positive answer to [`Confirm`](Self::Confirm).
     Confirmed(Ballot, u64),
+    /// Which writes the sender's disk has room for. It is written as a confirmation of the ballot
+    /// 0.0, with which nobody leads, so that earlier releases ignore it.
+    Allowance(Allowance),
     /// The leader's checksums and release. Like the next two messages, it requires protocol version
     /// 1.
     Checksums(Checksums, &'a str),
@@ -237,7 +241,10 @@ pub(crate) fn parse(
         b"read" => Message::Read(fields.read()?, fields.read_id()?),
         b"readat" => Message::ReadIndex(fields.read_id()?, fields.read()?),
         b"confirm" => Message::Confirm(fields.ballot()?, fields.read()?),
-        b"confirmed" => Message::Confirmed(fields.ballot()?, fields.read()?),
+        b"confirmed" => match (fields.ballot()?, fields.read()?) {
+            (Ballot { round: 0, .. }, number) => Message::Allowance(Allowance::from_number(number)),
+            (ballot, number) => Message::Confirmed(ballot, number),
+        },
         b"sums" => Message::Checksums(
             Checksums {
                 slot: fields.read()?,
@@ -333,6 +340,9 @@ impl Message<'_> {
                 slot,
             ) => line("readat", &[server.into(), epoch, number, slot].map(Number)),
             Self::Confirm(ballot, number) => line("confirm", &[Ballot(ballot), Number(number)]),
+            Self::Allowance(allowance) => {
+                Self::Confirmed(Default::default(), allowance.to_number()).encode()
+            }
             Self::Confirmed(ballot, number) => line("confirmed", &[Ballot(ballot), Number(number)]),
             Self::Checksums(Checksums { slot, log, state }, release) => {
                 let [slot, from, checksum] = [slot, log.from, log.checksum].map(Number);
@@ -468,6 +478,8 @@ mod tests {
             ),
             Message::Confirm(ballot, number),
             Message::Confirmed(ballot, number),
+            Message::Allowance(Allowance::Deletes),
+            Message::Allowance(Allowance::Growth(number.max(3))),
             Message::Checksums(
                 Checksums {
                     slot,

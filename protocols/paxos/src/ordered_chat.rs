@@ -8,6 +8,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_core::ErrorCode;
 use chatroom_machine::Role;
+use chatroom_replica::budget::WriteSize;
 use chatroom_replica::escape::to_text;
 use chatroom_replica::numbers::{push_number_text, whole_number};
 use chatroom_replica::state_machine::{
@@ -143,6 +144,15 @@ impl StateMachine for OrderedChat {
             used: self.text.len(),
             quota: MAX_SIZE,
         })
+    }
+
+    fn write_size(&self, command: &[u8]) -> WriteSize {
+        let added = if command.starts_with(TRIM) {
+            0
+        } else {
+            command.len()
+        };
+        WriteSize { added, freed: 0 }
     }
 
     fn parse_bytes(line: &[u8], max_len: usize) -> Result<Request<'_, [u8]>, String> {

@@ -584,10 +584,11 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             }
             Query::Status => {
                 let line = format!(
-                    "status {} {}{}{}",
+                    "status {} {}{}{}{}",
                     cx.status(),
                     self.report(),
                     self.describe_usage(),
+                    self.space.shortage.describe(),
                     cx.readiness(self)
                 );
                 self.reply(cx, client, &line);

@@ -165,6 +165,10 @@ impl Requests {
         self.full = self.are_full();
     }
 
+    pub(crate) const fn size(&self) -> usize {
+        self.size
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.pending.len()
     }

@@ -52,6 +52,8 @@ pub(crate) struct Snapshots<S> {
     previous: u64,
     /// The number of bytes of the log applied since the newest snapshot.
     pub(crate) since: usize,
+    /// How many bytes the newest snapshot has beyond the size that its state machine reported.
+    pub(crate) unmetered: u64,
     /// Whether a snapshot is due, but does not fit on the disk.
     lacks_room: bool,
     declined: Option<Declined>,
@@ -89,6 +91,8 @@ struct Draft {
     slot: u64,
     checksum: String,
     past_index: String,
+    /// The size that the state machine reported.
+    metered: u64,
     bytes: Vec<u8>,
     /// The state machine's cursor for the next chunk.
     from: Vec<u8>,
@@ -136,6 +140,7 @@ impl<S> Default for Snapshots<S> {
             checksums: ChecksumRecord::default(),
             previous: 0,
             since: 0,
+            unmetered: 0,
             lacks_room: false,
             declined: None,
             writing: None,
@@ -173,9 +178,12 @@ impl<S> Snapshots<S> {
         self.newest.as_ref().map_or(0, |newest| newest.size)
     }
 
-    /// Returns whether a snapshot of this server or of a peer waits for disk space.
-    pub(crate) const fn wait_for_room(&self) -> bool {
-        self.lacks_room || self.declined.is_some()
+    /// Returns how many more bytes must be free for a snapshot that waits: this server's, which has
+    /// `size` bytes, or a peer's.
+    pub(crate) fn missing_space(&self, room: Room, size: u64) -> u64 {
+        let own = self.lacks_room.then(|| room.missing_to_compact(size));
+        let declined = self.declined.map(|offer| room.missing(offer.size));
+        own.max(declined).unwrap_or_default()
     }
 
     /// Returns whether `peer` waits for a snapshot that is still being serialised.
@@ -190,13 +198,6 @@ impl<S> Snapshots<S> {
 }
 
 impl<S: StateMachine, R: Rules> Paxos<S, R> {
-    fn room(&self, cx: &Cx<'_>) -> Room {
-        Room {
-            free: cx.free_space(),
-            unit: (self.interval / 4) as u64,
-        }
-    }
-
     /// Returns whether a request to `peer` for slots must wait, because the answer would be a
     /// snapshot that does not fit on the disk.
     pub(crate) const fn withhold_request(&mut self, peer: u32) -> bool {
@@ -234,7 +235,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
 
     /// Serialises the next chunk of the snapshot in progress, or starts a snapshot if one is due.
     /// The log must first grow by at least the last snapshot's size, which keeps the cost of
-    /// snapshots proportional to that of the log.
+    /// snapshots proportional to that of the log, unless the disk is too small for that.
     pub(crate) fn take_snapshot(&mut self, cx: &mut Cx<'_>) {
         let end = self.interval / CHUNKS_PER_INTERVAL;
         if let Some(Writing { draft, machine, at }) = &mut self.snapshots.writing {
@@ -255,12 +256,19 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             min_log: self.interval,
             ratio: 1,
         };
-        let due = compaction.is_due(self.snapshots.size(), self.snapshots.since);
         self.snapshots.lacks_room = false;
-        if !due || self.snapshots.saving.is_some() {
+        if self.snapshots.saving.is_some() {
             return;
         }
-        if !self.room(cx).fits(self.state.machine.size().1) {
+        let room = self.room(cx);
+        let size = self.snapshot_size();
+        let budget = &mut self.space.budget;
+        if !compaction.is_due(self.snapshots.size(), self.snapshots.since)
+            && !budget.begin_compaction(room, size, self.state.next)
+        {
+            return;
+        }
+        if room.missing_to_compact(size) > 0 {
             self.snapshots.lacks_room = true;
             return;
         }
@@ -304,6 +312,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             slot: self.state.next,
             checksum: self.state.write_checksum(),
             past_index: self.state.machine.past_index(),
+            metered: self.state.machine.size().1,
             bytes,
             from: Vec::new(),
         }
@@ -316,12 +325,14 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             slot,
             checksum,
             past_index,
+            metered,
             mut bytes,
             ..
         } = draft;
         if !self.all_support_binary() && bytes.contains(&b'\n') {
             bytes = to_text(&bytes).into_owned().into_bytes();
         }
+        self.snapshots.unmetered = (bytes.len() as u64).saturating_sub(metered);
         let bytes = Arc::new(bytes);
         if let Some(saving) = &mut self.snapshots.saving {
             let checksum = ChecksumRecord::new(checksum, &past_index);
@@ -424,6 +435,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     pub(crate) fn truncate(&mut self, cx: &mut Cx<'_>, first: u64) {
         if let Some(through) = first.checked_sub(1) {
             cx.discard(LOG, through);
+            self.space.budget.note_discard(self.room(cx), 0, 1);
         }
         self.consensus.forget_below(self.snapshots.previous);
     }
@@ -431,7 +443,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     /// Restores the stored snapshot at startup.
     pub(crate) fn recover_snapshot(&mut self, bytes: &[u8]) {
         let servers = self.consensus.group().peers().len();
-        let Some(state) = State::restore(bytes, servers, &self.first) else {
+        let Some(state) = State::<S>::restore(bytes, servers, &self.first) else {
             let reads = |servers: u32| {
                 let mut rest = bytes;
                 State::<S>::restore_head(&mut rest, servers as usize, &self.first).is_some()
@@ -441,6 +453,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         let members = state.memberships.clone();
         self.consensus.restore(Instant::ZERO, state.next, members);
         self.snapshots.previous = state.next;
+        self.snapshots.unmetered = (bytes.len() as u64).saturating_sub(state.machine.size().1);
         self.snapshots.newest = Some(Snapshot {
             slot: state.next,
             size: bytes.len(),

@@ -23,6 +23,8 @@ extern crate alloc;
 extern crate std;
 
 #[doc(hidden)]
+pub mod budget;
+#[doc(hidden)]
 pub mod compaction;
 #[doc(hidden)]
 pub mod escape;
@@ -42,7 +44,6 @@ pub mod state_machine;
 pub mod subscriptions;
 #[doc(hidden)]
 pub mod transfer;
-#[doc(hidden)]
 #[doc(hidden)]
 pub mod usage;
 #[doc(hidden)]

@@ -4,6 +4,8 @@
 /// The reserve for other writes is as large as the copy, up to this many [units](Room::unit). A
 /// fixed reserve would keep a small state from compacting its log on a small disk.
 const MAX_RESERVE: u64 = 16;
+/// The log of even the smallest state needs this many units for a burst of writes.
+const MIN_MARGIN: u64 = 4;
 
 /// The space on a disk. The default has room for everything.
 #[derive(Clone, Copy, Debug, Default)]
@@ -19,6 +21,12 @@ impl Room {
         size.min(MAX_RESERVE * self.unit)
     }
 
+    /// Returns how many bytes a server should keep free beside the copy of a state of `size` bytes.
+    #[must_use]
+    pub fn margin(self, size: u64) -> u64 {
+        self.reserve(size.max(MIN_MARGIN * self.unit))
+    }
+
     /// Returns how many more bytes must be free before a copy of `size` bytes may begin.
     #[must_use]
     pub fn missing(self, size: u64) -> u64 {
@@ -31,6 +39,22 @@ impl Room {
     #[must_use]
     pub fn fits(self, size: u64) -> bool {
         self.missing(size) == 0
+    }
+
+    /// Like [`missing`](Self::missing), for a checkpoint that shortens the log. Waiting only makes
+    /// that harder, so it needs less: the [log pauses](Self::pauses_log) instead.
+    #[must_use]
+    pub fn missing_to_compact(self, size: u64) -> u64 {
+        let needed = size.saturating_add(self.reserve(size) / 4 * 3 + self.unit / 4);
+        self.free.map_or(0, |free| needed.saturating_sub(free))
+    }
+
+    /// Returns whether the log must not grow until a checkpoint of `size` bytes has written its last
+    /// `left` bytes. This comes before the checkpoint [has to end](Self::can_finish).
+    #[must_use]
+    pub fn pauses_log(self, size: u64, left: u64) -> bool {
+        let needed = left.saturating_add(self.margin(size) / 4 * 3);
+        self.free.is_some_and(|free| free < needed)
     }
 
     /// Returns whether a copy of `size` bytes may go on with its last `left` bytes. This asks for

@@ -7,6 +7,7 @@ pub use table::{
     Admission, Capacity, NO_SESSION, RequestId, Session, SessionTable, no_session, superseded,
 };
 
+use crate::budget::WriteSize;
 use crate::escape::to_text;
 use crate::numbers::{number, push_number};
 use crate::state_machine::{Answer, Origin, Reply, Request, StateMachine, write_text};
@@ -231,6 +232,15 @@ impl<S: StateMachine> StateMachine for Sessions<S> {
 
     fn usage(&self) -> Option<Usage> {
         self.service.usage()
+    }
+
+    fn write_size(&self, command: &[u8]) -> WriteSize {
+        let request = command.strip_prefix(b"@");
+        let request = request.and_then(|mut request| RequestId::parse(&mut request));
+        if request.is_some_and(|request| self.sessions.has_had(request)) {
+            return WriteSize::default();
+        }
+        self.service.write_size(for_service(command))
     }
 
     fn timer_lookup(&self) -> impl Fn(u64) -> bool {

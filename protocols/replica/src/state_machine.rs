@@ -5,6 +5,7 @@
 //! meaning of its commands. They have versions, so that a stored log keeps its meaning when a later
 //! release changes them.
 
+use crate::budget::WriteSize;
 use crate::escape::to_text;
 use crate::usage::Usage;
 use crate::watches::ChangeLog;
@@ -166,6 +167,14 @@ pub trait StateMachine: Clone + fmt::Debug + Default + Hash {
     #[doc(hidden)]
     fn usage(&self) -> Option<Usage> {
         None
+    }
+
+    /// Returns what a command would do to the size that counts against the quota. Servers that are
+    /// low on disk space refuse growth.
+    #[doc(hidden)]
+    fn write_size(&self, command: &[u8]) -> WriteSize {
+        let _ = command;
+        WriteSize::default()
     }
 
     /// Sets the number, below 2<sup>61</sup>, from which the service counts the ids that it issues.

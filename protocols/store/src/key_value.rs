@@ -16,6 +16,7 @@ mod rules;
 mod snapshot;
 mod snapshot_v0;
 mod update;
+mod write_size;
 
 use crate::pairs::{Pair, Pairs};
 use alloc::borrow::Cow;
@@ -24,6 +25,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use chatroom_core::ErrorCode;
 use chatroom_machine::{Duration, Role};
+use chatroom_replica::budget::WriteSize;
 use chatroom_replica::escape::{
     HYPHEN, last_word, next_word, push_word, split_word, to_text, unescape,
 };
@@ -362,6 +364,10 @@ impl StateMachine for KeyValue {
             used: self.used(),
             quota: MAX_SIZE,
         })
+    }
+
+    fn write_size(&self, command: &[u8]) -> WriteSize {
+        self.size_of_command(command)
     }
 
     fn timer_lookup(&self) -> impl Fn(u64) -> bool {

@@ -154,7 +154,7 @@ impl Entities {
     }
 
     /// Returns whether a part needs more room than it frees. Staged items free none.
-    fn grows(&self, key: &str, part: Part<'_>) -> bool {
+    pub(crate) fn grows(&self, key: &str, part: Part<'_>) -> bool {
         let items = part
             .items()
             .map(|[_, item, value]| size_of_item(item, value));

@@ -43,6 +43,17 @@ pub(crate) struct Growth {
     pub(crate) held_at: Option<Backpressure>,
 }
 
+/// Who has made a call, which decides what happens if its result finds no room on the disks.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Claim {
+    /// A client that waits for the result, and can be refused.
+    Waiting,
+    /// A client that was told that the call is accepted.
+    Submitted,
+    /// A timer, an entity or an agent.
+    Internal,
+}
+
 /// Returns the error or the reason to wait for a shard without room.
 pub(crate) fn no_room(used: usize, quota: usize) -> String {
     format!(
@@ -241,6 +252,17 @@ impl Entities {
             limit: allowance.limit,
             held_at: sends.then_some(allowance.held_at),
         })
+    }
+
+    /// Returns who has made the oldest call of `key`.
+    pub(crate) fn claim(&self, key: &str) -> Claim {
+        match self.oldest_call(key).map(|call| call.caller) {
+            Some(Caller::Client { record, .. }) if self.is_submitted(record) => Claim::Submitted,
+            Some(Caller::Client { .. }) => Claim::Waiting,
+            Some(Caller::Timer { .. } | Caller::Entity(_) | Caller::Callback { .. }) | None => {
+                Claim::Internal
+            }
+        }
     }
 
     /// Returns `growth` with the limits of a call between entities, if the oldest call of `key` is

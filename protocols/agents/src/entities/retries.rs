@@ -177,6 +177,12 @@ impl Entities {
         }
     }
 
+    /// Returns whether the client of the call under the key `record` was told that it is accepted.
+    pub(super) fn is_submitted(&self, record: &[u8]) -> bool {
+        let kept = self.records.read(record, Kept::read);
+        kept.is_some_and(|kept| kept.is_submitted)
+    }
+
     /// Lets the sender wait for the call that is kept under the key `record`, and adds that
     /// call if it is new. Returns whether it has already ended.
     fn attach(

@@ -1,6 +1,7 @@
 //! Serves an operator's [`AdminRequest`].
 
 use super::calls::EntityRequest;
+use super::space::check_import;
 use super::{EntityHost, Server, UnknownType, Waiter, unknown_type};
 use crate::event::Cx;
 use alloc::string::ToString;
@@ -45,10 +46,6 @@ impl EntityHost {
                 let Some(agent) = server.directory().find_entity(name) else {
                     return Ok(Some(unknown_type(server.directory(), waiter, name)));
                 };
-                if matches!(command, AdminCommand::Import { .. }) {
-                    let room = server.check_room_for_import(cx, name);
-                    room.map_err(|why| Failure::new(Code::Full, why))?;
-                }
                 let request = EntityRequest {
                     agent,
                     key: command.key(),
@@ -56,6 +53,9 @@ impl EntityHost {
                     operation: Operation::Skip,
                     command: command.to_string(),
                 };
+                if let AdminCommand::Import { part, .. } = command {
+                    check_import(server, &request, part)?;
+                }
                 self.submit(cx, server, waiter, &request)?;
             }
             _ => unreachable!("the protocol's crate has the same version"),

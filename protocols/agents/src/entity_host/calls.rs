@@ -7,6 +7,7 @@ use super::connections::Connections;
 use super::executors::Executors;
 use super::goodbyes::Visits;
 use super::server::{Server, Shard};
+use super::space::check_call;
 use crate::agent::BucketAddress;
 use crate::bounds::Backpressure;
 use crate::event::Cx;
@@ -212,6 +213,7 @@ impl Calls {
         if let Some(reason) = server.obstacle(address) {
             return Err(Failure::new(Code::Unavailable, reason));
         }
+        check_call(server, address, request)?;
         if matches!(request.operation, Operation::Emit(..))
             && let Some(Shard { agent, state, .. }) = server.local_shard(address)
             && let Some(bounds) = state.bounds

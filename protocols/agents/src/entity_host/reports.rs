@@ -6,7 +6,7 @@ use super::supervisors::{Run, Supervisor};
 use crate::codec::to_text;
 use crate::directory::Agent;
 use crate::entities::OVERHEAD;
-use crate::entities::quota::{Growth, no_room};
+use crate::entities::quota::{Claim, Growth, no_room};
 use crate::event::{AgentsEvent, Cx};
 use crate::types::Store;
 use alloc::format;
@@ -18,15 +18,16 @@ use chatroom_entity_protocol::limits::MAX_TYPE_NAME;
 use chatroom_entity_protocol::{
     CallEffects, Code, Command, Effect, Failure, Outcome, Report, Ticket, is_type_name,
 };
+use chatroom_replica::budget::LOW_DISK;
 
 /// Why a report is not logged as it is.
 enum Rejection {
     /// Running the handler again would not help, so the call fails.
     Invalid(Failure),
     /// A message has no route yet, or an effect is too new for some server. The call waits for the
-    /// change of the grid that mends this.
+    /// change of the grid that mends this. A call that was accepted also waits for disk space.
     NotYet(Failure),
-    /// The effects would grow a shard that is full.
+    /// The effects would grow a shard that is full, or whose disks are.
     NoRoom(String),
 }
 
@@ -96,6 +97,7 @@ impl Checker<'_> {
             let mut ended = CallEffects::parse_each(effects);
             let oldest = ended.next().expect("there is a first call")?;
             let mut growth = self.check_effects(&oldest.effects)?;
+            self.check_disk_space(oldest.so_far.len(), growth)?;
             let mut runs = first_run(Verdict::of_effects(&oldest.effects));
             let mut effects = oldest.so_far;
             if calls > 1 && first.is_some() {
@@ -191,6 +193,17 @@ impl Checker<'_> {
         self.shard.entities.check_limits(&self.run.key, effects)?;
         self.check_routes(effects)?;
         self.check_room(effects)
+    }
+
+    /// Checks that the disks have room for `size` bytes of effects, which cause `growth`.
+    fn check_disk_space(&self, size: usize, growth: usize) -> Result<(), Rejection> {
+        let growth = (growth > 0).then_some(self.coming + growth);
+        let room = self.shard.check_disk_space(&self.run.key, size, growth);
+        room.map_err(|claim| match claim {
+            Claim::Waiting | Claim::Internal => Rejection::NoRoom(LOW_DISK.into()),
+            // The log would fail any client's call that has no room.
+            Claim::Submitted => Rejection::NotYet(Failure::new(Code::Unavailable, LOW_DISK)),
+        })
     }
 
     fn check_routes(&self, effects: &[Effect<'_>]) -> Result<(), Rejection> {

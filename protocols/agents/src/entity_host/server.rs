@@ -16,6 +16,7 @@ use alloc::collections::BTreeSet;
 use alloc::string::String;
 use chatroom_core::ErrorCode;
 use chatroom_machine::Conn;
+use chatroom_replica::budget::Allowance;
 use core::ops::Range;
 
 /// A *group* is the replicas of one shard, and is given by its index in the [`Directory`], as is an
@@ -37,8 +38,14 @@ pub(crate) trait Server {
 
     fn directory(&self) -> &Directory;
 
-    /// Checks that the disks of an entity type's servers have room for more of an import.
-    fn check_room_for_import(&self, cx: &Cx<'_>, name: &str) -> Result<(), String>;
+    /// Returns which writes the disks of a group have room for.
+    fn allowance(&self, group: usize) -> Allowance;
+
+    /// Returns how many bytes of this server's commands for the agent with this id have no reply.
+    fn backlog(&self, agent: u64) -> usize;
+
+    /// Checks that all disks of a group have the `needed` room for a part of an import.
+    fn check_room_for_import(&self, group: usize, needed: Allowance) -> Result<(), String>;
 
     /// Returns the group that holds a bucket, as far as the server knows.
     fn group_of(&self, address: BucketAddress) -> Option<usize>;
@@ -92,6 +99,7 @@ pub(crate) trait Server {
             group: self.directory().group(group).id,
             state,
             entities: state.entities(bucket)?,
+            allowance: self.allowance(group),
         })
     }
 }
@@ -103,6 +111,7 @@ pub(crate) struct Shard<'a> {
     pub(super) group: GroupId,
     pub(super) state: &'a State,
     pub(super) entities: &'a Entities,
+    pub(super) allowance: Allowance,
 }
 
 impl Shard<'_> {
@@ -114,6 +123,7 @@ impl Shard<'_> {
             .map(|bounds| state.backlog.pressure(bounds.high_water));
         state.used() + state.backlog.outboxes + bytes < Store::quota(&state.settings.attributes)
             && pressure < Some(Backpressure::Clients)
+            && Allowance::for_growth(bytes) <= self.allowance
     }
 }
 

@@ -121,12 +121,17 @@ impl Replica {
 
     /// Returns how many more bytes must be free for the checkpoint or download that waits, if any.
     pub(crate) fn missing_space(&self, room: Room) -> u64 {
-        let checkpoint = self
-            .snapshots
-            .waits_for_room
-            .map(|_| self.checkpoint_size());
-        let size = checkpoint.max(self.downloads.waiting_size());
-        size.map_or(0, |size| room.missing(size))
+        let waits = self.snapshots.waits_for_room;
+        let checkpoint = waits.map(|_| room.missing_to_compact(self.checkpoint_size()));
+        let download = self.downloads.waiting_size().map(|size| room.missing(size));
+        checkpoint.max(download).unwrap_or_default()
+    }
+
+    /// Returns about how many bytes of the open checkpoint are not written yet.
+    pub(crate) fn checkpoint_left(&self) -> u64 {
+        let expected = self.snapshots.metered + self.snapshots.unmetered;
+        let open = self.snapshots.checkpoint.as_ref();
+        open.map_or(0, |open| expected.saturating_sub(open.offset) as u64)
     }
 
     /// Ends a checkpoint's wait for disk space, if it fits now.
@@ -135,7 +140,7 @@ impl Replica {
             .snapshots
             .waits_for_room
             .is_some_and(|at| at <= env.now);
-        if may_retry && env.room.fits(self.checkpoint_size()) {
+        if may_retry && env.room.missing_to_compact(self.checkpoint_size()) == 0 {
             self.snapshots.waits_for_room = None;
         }
     }
@@ -304,7 +309,7 @@ impl Replica {
         if is_unverified || self.stopped().is_some() {
             return outputs.records.push((env.group, ToStore::Postpone));
         }
-        if !env.room.fits(self.checkpoint_size()) {
+        if env.room.missing_to_compact(self.checkpoint_size()) > 0 {
             self.snapshots.waits_for_room.get_or_insert(env.now);
         }
         if self.checkpoint_waits_for_room() {

@@ -12,6 +12,11 @@ use alloc::vec::Vec;
 use chatroom_machine::Conn;
 
 impl RequestTracker {
+    /// Returns how many bytes of this server's requests to an agent have no reply yet.
+    pub(crate) fn backlog(&self, agent: u64) -> usize {
+        self.backlogs.get(&agent).copied().unwrap_or_default()
+    }
+
     /// Returns an error text if the agent's backlog is too large to accept another request.
     pub(crate) fn overload(&self, agent: u64) -> Option<String> {
         let size = *self.backlogs.get(&agent)?;

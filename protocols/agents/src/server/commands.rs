@@ -66,7 +66,7 @@ impl Agents {
             || self.tracker.agent_of(client).is_some()
             || !self.defaults_to_store()
         {
-            return self.report().describe();
+            return self.report().describe() + &self.shortage().describe();
         }
         let shards = self.groups.directory.table.agents[0].groups.len();
         let leads = self.groups.replicas[..shards]

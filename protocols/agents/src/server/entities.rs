@@ -17,6 +17,7 @@ use alloc::collections::BTreeSet;
 use alloc::string::String;
 use chatroom_core::ErrorCode;
 use chatroom_machine::Conn;
+use chatroom_replica::budget::Allowance;
 use core::ops::Range;
 
 impl Server for Clients<'_> {
@@ -40,8 +41,16 @@ impl Server for Clients<'_> {
         self.groups.is_stopping
     }
 
-    fn check_room_for_import(&self, cx: &Cx<'_>, name: &str) -> Result<(), String> {
-        self.groups.check_room_for_import(cx, self.peers, name)
+    fn allowance(&self, group: usize) -> Allowance {
+        self.groups.allowance(self.peers, group)
+    }
+
+    fn backlog(&self, agent: u64) -> usize {
+        self.tracker.backlog(agent)
+    }
+
+    fn check_room_for_import(&self, group: usize, needed: Allowance) -> Result<(), String> {
+        self.groups.check_room_for_import(self.peers, group, needed)
     }
 
     fn directory(&self) -> &Directory {

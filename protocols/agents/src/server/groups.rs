@@ -11,6 +11,7 @@ mod space;
 mod timers;
 
 pub(super) use disk::OwnDisk;
+pub use space::SpaceBug;
 
 use super::peers::Peers;
 use super::setup::Setup;
@@ -33,6 +34,7 @@ use chatroom_consensus::PAUSE;
 use chatroom_machine::{Duration, Instant};
 use chatroom_replica::room::Room;
 use isolation::Parked;
+use space::DiskSpace;
 use timers::Timers;
 
 /// If a disk sync takes at least this long, checkpoints take the largest steps, because each step
@@ -53,8 +55,7 @@ pub(super) struct Groups {
     pub(super) disk: OwnDisk,
     /// Whether the server is handing over its work, in order to exit.
     pub(super) is_stopping: bool,
-    /// An injected bug: everything seems to fit on the disk.
-    pub(super) ignores_free_space: bool,
+    pub(super) space: DiskSpace,
 
     /// The local replicas by group index; `None` for groups without one.
     pub(super) replicas: Vec<Option<Replica>>,
@@ -97,7 +98,7 @@ impl Groups {
             directory,
             disk: OwnDisk::default(),
             is_stopping: false,
-            ignores_free_space: false,
+            space: DiskSpace::default(),
             replicas: (0..count).map(|_| None).collect(),
             owners: BTreeMap::new(),
             parked: BTreeMap::new(),
@@ -171,6 +172,7 @@ impl Groups {
                 self.setup.high_water / 2
             },
             room: self.room(cx),
+            pauses_log: self.space.pauses_log,
             ..self.offline_env(peers, cx.now(), directory, group)
         }
     }
@@ -196,6 +198,7 @@ impl Groups {
             generation: 0,
             chunk_size: usize::MAX,
             room: Room::default(),
+            pauses_log: false,
             window: self.setup.window(),
             kept: self.setup.high_water / 4,
             bounds: Bounds {

@@ -138,12 +138,10 @@ impl Peers {
         core::mem::replace(&mut self[peer], ended)
     }
 
-    /// Reports this server's disk space to the peers whose last report is outdated. A copy of some
-    /// state needs an eighth more than its size, which covers an error of a sixteenth.
+    /// Reports this server's disk space to the peers whose last report is outdated.
     pub(super) fn announce_space(&mut self, cx: &mut Cx<'_>, space: Space) {
         let is_current = |sent: Space| {
-            sent.missing_mib == space.missing_mib
-                && sent.free.abs_diff(space.free) <= sent.free / 16
+            sent.missing_mib == space.missing_mib && sent.allowance.is_close_to(space.allowance)
         };
         for peer in self.ids() {
             if self[peer].hello.is_none() || !self.format_of(cx, peer).reports_disk_space() {

@@ -72,9 +72,12 @@ impl Agents {
             self.groups.timers.request_tick(cx.now());
         }
         self.maintain_storage(cx);
-        if let Some(free) = self.storage.room.free {
-            let missing_mib = self.scrubber.missing_mib();
-            self.peers.announce_space(cx, Space { free, missing_mib });
+        if self.storage.room.free.is_some() {
+            let space = Space {
+                allowance: self.groups.space.allowance,
+                missing_mib: self.scrubber.missing_mib(),
+            };
+            self.peers.announce_space(cx, space);
         }
         for peer in self.peers.ids() {
             self.peers.send(cx, peer);

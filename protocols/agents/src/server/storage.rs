@@ -18,6 +18,9 @@ use chatroom_replica::room::Room;
 /// How much faster than the log a checkpoint should grow. Until the checkpoint is complete, each
 /// overwritten value stays in memory.
 const CHECKPOINT_PACE: u64 = 8;
+/// On a crowded disk, keeping that pace matters more than short pauses. A step may then have this
+/// multiple of the configured byte limit `high_water`.
+const MAX_CROWDED_STEP: usize = 16;
 /// The table of agents is stored again once the records since its last copy exceed this multiple of
 /// its size, or of the configured byte limit `high_water` if that is larger. This bounds the memory
 /// of a restart, which must buffer the records that precede the first table in the journal.
@@ -114,7 +117,10 @@ impl Storage {
     /// Tells the replicas that the records before `next` are durable, and discards those that
     /// checkpoints have replaced.
     pub(super) fn handle_stored(&mut self, cx: &mut Cx<'_>, groups: &mut Groups, next: u64) {
+        let room = groups.room(cx);
+        let before = self.journal.len();
         let (counts, through) = self.journal.stored(next);
+        groups.space.budget.note_sync(room);
         for (owner, count) in counts {
             if let Some(&group) = groups.owners.get(&owner)
                 && let Some(replica) = &mut groups.replicas[group]
@@ -125,6 +131,8 @@ impl Storage {
         }
         if let Some(through) = through {
             cx.discard(LOG, through);
+            let kept = self.journal.len();
+            groups.space.budget.note_discard(room, kept, before);
         }
         if self.working.values().any(|end| *end <= next) {
             self.schedule_work(cx);
@@ -147,16 +155,13 @@ impl Storage {
     }
 
     /// Notes the free space, and compacts the journal early if its checkpoints would no longer fit
-    /// by the usual time. That needs a third of it to be obsolete.
-    pub(super) fn review_room(&mut self, cx: &Cx<'_>, groups: &Groups) {
+    /// by the usual time.
+    pub(super) fn review_room(&mut self, cx: &Cx<'_>, groups: &mut Groups) {
         self.room = groups.room(cx);
-        let journal = &self.journal;
-        let is_worthwhile = |live: u64| journal.size() as u64 >= live + live / 2 + self.room.unit;
-        let stored = journal.checkpoints_size() as u64;
-        self.journal.is_pressed = !self.room.fits(2 * stored) && is_worthwhile(stored) && {
-            let size = groups.size_below(journal, journal.end());
-            self.room.fits(size) && is_worthwhile(size)
-        };
+        if groups.needs_compaction(cx, &self.journal) {
+            self.journal.crowded = self.journal.end();
+            self.logged_at_step = self.journal.logged;
+        }
     }
 
     /// Stores the encoded `table` again if that is due, and schedules the other background work.
@@ -222,8 +227,12 @@ impl Storage {
         if let Some(replica) = &mut groups.replicas[group] {
             let logged = self.journal.logged - self.logged_at_step;
             self.logged_at_step = self.journal.logged;
-            let paced =
-                (CHECKPOINT_PACE * logged).min(MAX_STEP.min(3 * groups.setup.high_water) as u64);
+            let max_step = if self.journal.needs_below(self.journal.crowded) {
+                MAX_CROWDED_STEP * groups.setup.high_water
+            } else {
+                MAX_STEP.min(3 * groups.setup.high_water)
+            };
+            let paced = (CHECKPOINT_PACE * logged).min(max_step as u64);
             let chunk_size = env.chunk_size.max(paced as usize);
             replica.work(ReplicaEnv { chunk_size, ..env }, &mut groups.outputs);
             groups.dirty.insert(group);

@@ -88,6 +88,10 @@ pub(crate) fn issued_ids(reply: &[u8]) -> Option<Range<u64>> {
 }
 
 impl Sessions {
+    pub(crate) fn has_had(&self, request: RequestId) -> bool {
+        self.table.has_had(request)
+    }
+
     const fn tick(&mut self) -> u64 {
         self.clock += 1;
         self.clock

@@ -105,6 +105,13 @@ impl<R: AsRef<[u8]> + Default> SessionTable<R> {
         self.sessions.get(&id)
     }
 
+    /// Returns whether a request would only repeat a reply, or be refused as too old.
+    #[must_use]
+    pub fn has_had(&self, request: RequestId) -> bool {
+        let session = self.get(request.session);
+        session.is_some_and(|session| request.number <= session.number)
+    }
+
     /// Returns the sessions in ascending order of id.
     #[must_use]
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = (u64, &Session<R>)> + ExactSizeIterator {

@@ -42,7 +42,7 @@ impl KeyValue {
     }
 
     /// Returns how many bytes of the quota deleting a key would free.
-    fn used_by(&self, key: &[u8]) -> usize {
+    pub(super) fn used_by(&self, key: &[u8]) -> usize {
         let lease = self.leases.holder(key).and_then(|id| self.leases.get(id));
         let held = lease.map_or(0, |lease| {
             self.rules.held_size(key) + usize::from(lease.is_private) * self.rules.lease_size()

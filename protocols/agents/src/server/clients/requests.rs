@@ -12,16 +12,18 @@ use crate::reply::Style;
 use crate::request::{Header, Request, is_session_command, is_store_backup};
 use crate::state::{ISSUING_BUCKET, Stop};
 use crate::trace;
-use crate::types::{FRAMED, unframe};
+use crate::types::{FRAMED, Store, unframe};
 use alloc::format;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use chatroom_core::ErrorCode;
 use chatroom_machine::{Conn, Role};
+use chatroom_replica::budget::refusal_for_disk;
 use chatroom_replica::escape::to_text;
 use chatroom_replica::framing;
-use chatroom_replica::state_machine::OLD_RULES;
+use chatroom_replica::state_machine::{OLD_RULES, StateMachine};
+use chatroom_store::KeyValue;
 
 /// The error with which the server answers a request that it does not submit.
 type Refusal = (ErrorCode, String);
@@ -153,6 +155,9 @@ impl Clients<'_> {
         if let Some(why) = self.tracker.overload(address.agent) {
             return Err((ErrorCode::Unavailable, why));
         }
+        if !self.groups.space.is_plenty && self.groups.directory.agents[agent].kind.is_store() {
+            self.check_disk_space(address, &request)?;
+        }
         let issuer = BucketAddress {
             bucket: ISSUING_BUCKET,
             ..address
@@ -250,6 +255,36 @@ impl Clients<'_> {
         } else {
             Ok(address)
         }
+    }
+
+    /// Checks that the disks of a store have room for a request.
+    fn check_disk_space(
+        &self,
+        address: BucketAddress,
+        request: &Request<'_>,
+    ) -> Result<(), Refusal> {
+        let message = unframe(&request.message).0;
+        let group = self.groups.group_of(Endpoint::Agent(address));
+        let Some(group) = group.filter(|_| !KeyValue::is_query(message)) else {
+            return Ok(());
+        };
+        let state = self.groups.replicas[group].as_ref().map(|it| &it.state);
+        // A retry must get the reply of the attempt that has taken effect.
+        if let (Header::Once(id), Some(state)) = (request.header, state)
+            && state.sessions.has_had(id)
+        {
+            return Ok(());
+        }
+        let bucket = state.and_then(|state| state.buckets.get(&address.bucket));
+        let size = match bucket.and_then(|bucket| bucket.agent_as::<Store>()) {
+            Some(store) => store.key_value().size_of_request(message),
+            None => KeyValue::default().size_of_request(message),
+        };
+        let needed = size.needs(self.tracker.backlog(address.agent));
+        if needed > self.groups.allowance(self.peers, group) {
+            return Err((ErrorCode::Full, refusal_for_disk(KeyValue::FULL)));
+        }
+        Ok(())
     }
 
     /// Refuses sessions until all servers can apply them.

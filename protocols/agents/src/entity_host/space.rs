@@ -1,0 +1,101 @@
+//! What entities still do while their servers are low on disk space. As in a
+//! [full shard](crate::entities::quota), a call is logged, and its result is checked. Work that was
+//! accepted may use the room that is kept for overwrites, and waits once that is gone.
+
+use super::Server;
+use super::calls::EntityRequest;
+use super::server::Shard;
+use crate::agent::BucketAddress;
+use crate::entities::quota::Claim;
+use chatroom_entity_protocol::import::Part;
+use chatroom_entity_protocol::{CallId, Code, Failure, Operation};
+use chatroom_replica::budget::{Allowance, LOW_DISK};
+
+/// A call or a result of up to this many bytes may be a delete.
+const SMALL: usize = 1 << 10;
+/// While only deletes fit, a bucket admits a call if fewer than this many wait.
+const FEW_CALLS: usize = 16;
+
+/// Checks that the disks have room for a client's call.
+pub(super) fn check_call(
+    server: &impl Server,
+    address: BucketAddress,
+    request: &EntityRequest<'_>,
+) -> Result<(), Failure> {
+    let (Operation::Call(call) | Operation::Submit(call)) = request.operation else {
+        return Ok(());
+    };
+    let Some(group) = server.group_of(address) else {
+        return Ok(());
+    };
+    let allowance = server.allowance(group);
+    if allowance == Allowance::UNLIMITED {
+        return Ok(());
+    }
+    let entities = server.local_shard(address).map(|shard| shard.entities);
+    let size = request.command.len();
+    let needed = if entities.is_some_and(|entities| entities.has_had(request.key, call)) {
+        Allowance::Nothing
+    } else if matches!(request.operation, Operation::Submit(_)) {
+        // It could not be refused later.
+        Allowance::for_growth(server.backlog(address.agent) + size)
+    } else if size <= SMALL
+        && matches!(call.id, CallId::Numbered { .. })
+        && entities.is_none_or(|entities| entities.count_calls() < FEW_CALLS)
+    {
+        Allowance::Deletes
+    } else {
+        Allowance::Overwrites
+    };
+    if needed > allowance {
+        return Err(Failure::new(Code::Full, LOW_DISK));
+    }
+    Ok(())
+}
+
+/// Checks that the disks have room for a part of an import.
+pub(super) fn check_import(
+    server: &impl Server,
+    request: &EntityRequest<'_>,
+    part: Part<'_>,
+) -> Result<(), Failure> {
+    // A request that is not admitted fails when it is submitted.
+    let Ok(address) = server.admit(request.agent, request.command.as_bytes()) else {
+        return Ok(());
+    };
+    let Some(group) = server.group_of(address) else {
+        return Ok(());
+    };
+    let shard = server.local_shard(address);
+    let needed = if shard.is_none_or(|shard| shard.entities.grows(request.key, part)) {
+        Allowance::for_growth(server.backlog(address.agent) + request.command.len())
+    } else {
+        Allowance::Overwrites
+    };
+    let room = server.check_room_for_import(group, needed);
+    room.map_err(|why| Failure::new(Code::Full, why))
+}
+
+impl Shard<'_> {
+    /// Checks that the disks have room for a result of `size` bytes for the oldest call of `key`.
+    /// `growth` includes that of the results before it, and is `None` if it causes none itself.
+    pub(super) fn check_disk_space(
+        &self,
+        key: &str,
+        size: usize,
+        growth: Option<usize>,
+    ) -> Result<(), Claim> {
+        let needed = match growth {
+            Some(bytes) => Allowance::for_growth(bytes),
+            None if size > SMALL => Allowance::Overwrites,
+            None => Allowance::Deletes,
+        };
+        if needed <= self.allowance {
+            return Ok(());
+        }
+        match self.entities.claim(key) {
+            Claim::Submitted | Claim::Internal if self.allowance >= Allowance::Overwrites => Ok(()),
+            claim => Err(claim),
+        }
+    }
+}

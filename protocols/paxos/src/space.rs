@@ -1,0 +1,126 @@
+//! Keeps the disk from filling up, by the rules of [`chatroom_replica::budget`].
+
+use crate::message::Message;
+use crate::rules::Rules;
+use crate::{Cx, Paxos};
+use alloc::collections::BTreeMap;
+use chatroom_replica::budget::{Allowance, Budget, Shortage};
+use chatroom_replica::room::Room;
+use chatroom_replica::state_machine::StateMachine;
+
+#[derive(Clone, Debug, Default, Hash)]
+pub(crate) struct Space {
+    pub(crate) budget: Budget,
+    /// The allowances of the servers that are up and lack plenty of space, this one included. Only
+    /// such servers announce theirs.
+    short: BTreeMap<u32, Allowance>,
+    /// The allowance of the group, unless it is plenty.
+    of_group: Option<Allowance>,
+    pub(crate) shortage: Shortage,
+}
+
+impl Space {
+    pub(crate) fn forget(&mut self, peer: u32) {
+        self.short.remove(&peer);
+    }
+
+    /// Returns whether the free space must be watched, because something waits for more.
+    pub(crate) const fn needs_ticks(&self) -> bool {
+        self.shortage.for_writes > 0 || self.shortage.for_maintenance > 0
+    }
+}
+
+impl<S: StateMachine, R: Rules> Paxos<S, R> {
+    pub(crate) fn room(&self, cx: &Cx<'_>) -> Room {
+        Room {
+            free: cx.free_space(),
+            unit: self.unit(),
+        }
+    }
+
+    const fn unit(&self) -> u64 {
+        (self.interval / 4) as u64
+    }
+
+    /// Returns about how many bytes the next snapshot has.
+    pub(crate) fn snapshot_size(&self) -> u64 {
+        self.state.machine.size().1 + self.snapshots.unmetered
+    }
+
+    /// Returns whether the disks have room for a client's command.
+    pub(crate) fn has_disk_space_for(&self, command: &[u8]) -> bool {
+        self.space.of_group.is_none_or(|allowance| {
+            let size = self.state.machine.write_size(command);
+            size.needs(self.requests.size()) <= allowance
+        })
+    }
+
+    pub(crate) fn handle_allowance(&mut self, server: u32, allowance: Allowance) {
+        if allowance < Allowance::plenty(self.unit()) {
+            self.space.short.insert(server, allowance);
+        } else {
+            self.space.short.remove(&server);
+        }
+    }
+
+    /// Tells a peer that has just connected if this server lacks space.
+    pub(crate) fn announce_allowance_to(&mut self, cx: &mut Cx<'_>, peer: u32) {
+        if let Some(&allowance) = self.space.short.get(&self.id) {
+            self.send(cx, peer, &Message::Allowance(allowance));
+        }
+    }
+
+    /// Measures the capacity of the disk, except while there are two snapshots.
+    pub(crate) fn measure_space(&mut self, cx: &Cx<'_>) {
+        if self.snapshots.are_durable() {
+            let records = (self.snapshots.size() + self.snapshots.since) as u64;
+            let room = self.room(cx);
+            self.space.budget.measure(room, records, cx.unsaved() == 0);
+        }
+    }
+
+    /// Decides which writes the disks have room for, and pauses the log if it would crowd out the
+    /// snapshot that shortens it.
+    pub(crate) fn review_space(&mut self, cx: &mut Cx<'_>) {
+        let room = self.room(cx);
+        if room.free.is_none() {
+            return;
+        }
+        let size = self.snapshot_size();
+        let is_compacting = !self.snapshots.are_durable() || self.space.budget.is_freeing();
+        let is_unwritten = self.snapshots.next_chunk().is_some();
+        let left = if is_unwritten { size } else { 0 };
+        self.consensus
+            .pause(is_compacting && room.pauses_log(size, left));
+        self.space.shortage.for_maintenance = self.snapshots.missing_space(room, size);
+        // A service without a quota has no error with which to refuse growth.
+        if self.state.machine.usage().is_none() {
+            return;
+        }
+
+        let (own, missing) = self.space.budget.allowance(room, size, is_compacting);
+        let plenty = Allowance::plenty(room.unit);
+        let own = own.min(plenty);
+        let told = self.space.short.get(&self.id).copied().unwrap_or(plenty);
+        if !told.is_close_to(own) {
+            self.handle_allowance(self.id, own);
+            self.broadcast(cx, &Message::Allowance(own));
+        }
+        let of_group = (!self.space.short.is_empty()).then(|| {
+            let group = self.consensus.group();
+            let members = self.state.memberships.latest();
+            let of = |id: u32| {
+                if id == self.id {
+                    return Some(own);
+                }
+                let allowance = self.space.short.get(&id).copied().unwrap_or(plenty);
+                group.peers()[id as usize].up.then_some(allowance)
+            };
+            Allowance::of_quorum(members.ids().filter_map(of), group.quorum(members))
+        });
+        self.space.of_group = of_group.filter(|allowance| *allowance < plenty);
+        self.space.shortage.for_writes = missing;
+        self.space.shortage.refuses_writes =
+            of_group.is_some_and(|allowance| allowance.refuses_writes(room.unit));
+    }
+}
