@@ -78,12 +78,11 @@ class FullDisk(unittest.TestCase):
         until(lambda: app.chatroom("entity", "import", "new.jsonl").returncode == 0, "the import is complete")
         self.assertNotIn("No space left", app.log())
 
-    def test_a_server_that_filled_its_disk_starts_with_a_little_space(self) -> None:
+    def test_a_server_whose_disk_was_full_starts_with_a_little_space(self) -> None:
         self.start(servers=1)
         app = self.app
-        self.disks.leave_free(SIZE // 2)
-        keys = iter(range(24, 1000))
-        until(lambda: self.fill(next(keys), SIZE, "--timeout", "1s").returncode and "No space left" in app.log(), "the disk is full")
+        self.disks.leave_free(0)
+        until(lambda: self.fill(0, SIZE, "--timeout", "1s").returncode and "No space left" in app.log(), "the disk is full")
         app.process.terminate()
         app.process.wait()
         self.disks.leave_free(0)

@@ -92,15 +92,16 @@ class Agents(unittest.TestCase):
 
 
 class StandaloneStore(unittest.TestCase):
-    def test_a_snapshot_waits_for_space(self) -> None:
+    def test_deletes_make_room_for_a_snapshot(self) -> None:
         grid = Grid(self, 1)
-        grid.disks.leave_free(10 * MIB)
         grid.launch_all()
         grid.fill()
-        until(lambda: WAITS in grid.log(0), "the warning")
-        self.assertEqual(list(grid.disks.paths[0].rglob("paxos-snapshot.snapshot")), [])
-        grid.disks.make_room()
-        until(lambda: grid.ask(0, "put a 1") == "ok" and any(grid.disks.paths[0].rglob("paxos-snapshot.snapshot")), "the snapshot")
+        grid.disks.leave_free(4 * MIB)
+        until(lambda: "low on disk space" in grid.ask(0, f"put k0 {value(0)}"), "an overwrite is refused")
+        for key in range(10, KEYS):
+            self.assertEqual(grid.ask(0, f"delete k{key}"), "ok")
+        until(lambda: grid.ask(0, f"put new {value(0)}") == "ok", "writes resume")
+        self.assertEqual(grid.ask(0, "get k7"), f"value {value(7)}")
 
 
 class LaggingServer(unittest.TestCase):
