@@ -66,6 +66,8 @@ class Manifests(unittest.TestCase):
             resource = json.loads(line)
             spec = resource.get("spec", {})
             spec = spec.get("jobTemplate", {"spec": spec})["spec"]
+            if resource["kind"] == "CronJob":
+                self.assertEqual(resource["spec"].get("timeZone"), "Etc/UTC", "summer time could skip a run")
             if resource["kind"] == "StatefulSet":
                 self.assertEqual(spec["podManagementPolicy"], "Parallel", "server 0 would wait for the others")
             if pod := spec.get("template", {}).get("spec"):
@@ -82,6 +84,8 @@ class Manifests(unittest.TestCase):
         for container in pod.get("initContainers", []) + pod["containers"]:
             # Without a tag, or with `latest`, a cluster ignores the image that it was given.
             self.assertEqual(container["image"].partition(":")[2], VERSION)
+            if container["name"] == "admin":
+                self.assertIn("/tmp", [mount["mountPath"] for mount in container["volumeMounts"] if not mount.get("readOnly")])
             for probe in {"livenessProbe", "readinessProbe", "startupProbe"}.intersection(container):
                 self.assertGreaterEqual(container[probe]["timeoutSeconds"], HEALTH, f"{probe} gives up too soon")
 
@@ -91,6 +95,11 @@ class Manifests(unittest.TestCase):
                 for volume in service["volumes"]:
                     if volume["type"] == "bind":
                         self.assertEqual(volume["bind"].get("selinux"), "z", f"{name} in {path}")
+
+    def test_the_admin_commands_of_compose_can_write_temporary_files(self):
+        service = compose.load(DEPLOY / "compose-shop/compose.yaml")["services"]["backup"]
+        writable = [volume["target"] for volume in service["volumes"] if not volume.get("read_only")]
+        self.assertIn(service.get("environment", {}).get("TMPDIR", "/tmp"), writable)
 
     def test_the_manual_pushes_the_image_that_the_manifests_name(self):
         manual = (ROOT / "docs/operating/containers.md").read_text()

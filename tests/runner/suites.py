@@ -22,6 +22,7 @@ ON_SERVERS = ["runtime-*/suite", "runtime-std/threads", "cli/python/addresses", 
 LAB_CASES = ["message", "ten_broadcasts", "non_ascii", "late_joiner", "crash_detected", "restart_empty_log"]
 # These run by default, with arguments that select a part of them.
 SMOKE = {
+    "deploy/backups": [],
     "driver/tls/suite": ["--skip=contract::"],
     "entities/python": ["-k", "Bank"],
     "entities/simulation": ["-k", "test_late_approval_pays_after_the_refund"],
@@ -46,7 +47,7 @@ RUN_EXAMPLES = {
     "store/conformance": "chatroom-client",
 }
 # The suites in Python that never run the program.
-WITHOUT_PROGRAM = ["runner/*", "cli/python/dialogues", "cli/python/entity_*", "manual/static"]
+WITHOUT_PROGRAM = ["runner/*", "cli/python/dialogues", "cli/python/entity_*", "deploy/backups", "manual/static"]
 # The suites that take longest begin first.
 SLOWEST = ["conformance", "sim/classic/suite", "sim/worlds/suite", "sim/commands/*", "network", "documentation",
            "released", "cli/python/*", "entities/*"]

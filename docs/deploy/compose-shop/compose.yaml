@@ -57,6 +57,8 @@ services:
     # The restart policy repeats this: after a day, or at once if the backup has failed.
     command: [sh, -c, back-up && exec sleep 1d]
     init: true
+    # Imports and exports write temporary files, which may be too large for a tmpfs.
+    environment: {TMPDIR: /backups}
     volumes: [*grid, "backups:/backups"]
     depends_on:
       app: {condition: service_healthy}

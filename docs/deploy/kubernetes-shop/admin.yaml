@@ -40,6 +40,8 @@ spec:
             - {name: grid, mountPath: /etc/chatroom, readOnly: true}
             - {name: admin, mountPath: /admin, readOnly: true}
             - {name: backups, mountPath: /backups}
+            # Imports and exports write temporary files.
+            - {name: tmp, mountPath: /tmp}
       volumes:
         - name: grid
           configMap: {name: chatroom}
@@ -47,3 +49,5 @@ spec:
           secret: {secretName: chatroom-admin, defaultMode: 0440}
         - name: backups
           persistentVolumeClaim: {claimName: chatroom-backups}
+        - name: tmp
+          emptyDir: {}

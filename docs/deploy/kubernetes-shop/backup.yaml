@@ -4,6 +4,8 @@ metadata:
   name: chatroom-backup
 spec:
   schedule: "0 3 * * *"
+  # In a time zone with summer time, one night of the year may lack that hour.
+  timeZone: Etc/UTC
   concurrencyPolicy: Forbid
   # Stated, so that `kubectl apply` resumes the backups after a restore.
   suspend: false
