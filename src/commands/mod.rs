@@ -34,6 +34,8 @@ mod client_options;
 #[cfg(feature = "tools")]
 mod completions;
 #[cfg(all(unix, feature = "tools"))]
+mod disk_usage;
+#[cfg(all(unix, feature = "tools"))]
 mod entity;
 #[cfg(all(unix, feature = "tools"))]
 mod irc;

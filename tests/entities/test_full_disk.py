@@ -78,6 +78,18 @@ class FullDisk(unittest.TestCase):
         until(lambda: app.chatroom("entity", "import", "new.jsonl").returncode == 0, "the import is complete")
         self.assertNotIn("No space left", app.log())
 
+    def test_an_import_leaves_room_on_the_disk_that_it_sorts_on(self) -> None:
+        self.start(servers=1)
+        app = self.app
+        state = {"kind": "state", "type": "Customer", "value": {"notes": "x" * 100_000}}
+        (app.folder / "new.jsonl").write_text("".join(json.dumps({**state, "key": f"n{n}"}) + "\n" for n in range(200)))
+        # The input would fit, and each of its sorted files would leave more than its own size free.
+        self.disks.leave_free(30 * MIB)
+        app.environment["TMPDIR"] = str(self.disk)
+        stopped = app.chatroom("entity", "import", "new.jsonl")
+        self.assertRegex(stopped.stderr, "cannot use a temporary file in .* which a server may need")
+        self.assertEqual(self.fill(2, 10).returncode, 0)
+
     def test_a_server_whose_disk_was_full_starts_with_a_little_space(self) -> None:
         self.start(servers=1)
         app = self.app

@@ -15,6 +15,7 @@ from fcntl import ioctl
 from pathlib import Path
 
 from tests.support import ENVIRONMENT, ROOT, program
+from tests.support.disks import MIB, SmallDisks
 from tests.support.entities import TIMEOUT, until, without_progress
 
 HEAD = """\
@@ -88,6 +89,18 @@ class Old(Command):
         self.assertIn(f" --old {commit} ", hint)
         self.assertEqual((self.folder / ".git/index").read_bytes(), index)
         self.assertIn("expected --old", self.shell(hint.replace(f"--old {commit}", ""), 2))
+
+    def test_a_revision_leaves_room_on_the_temporary_disk(self) -> None:
+        disks = SmallDisks(self, self.folder.parent, "disk")
+        disks.leave_free(3 * MIB)
+        self.environment["TMPDIR"] = str(self.folder.parent / "disk")
+        self.write(REMINDER)
+        (self.folder / "data").write_bytes(bytes(2 * MIB))
+        for script in "true", "git rm -q --cached data; echo data >.gitignore":
+            self.shell(script)
+            self.commit()
+            said = self.shell(f"{' '.join(disks.prefix)} chatroom test work/app.py --old HEAD --seeds 1", 2)
+            self.assertIn("which a server may need", said)
 
     def test_a_revision_gets_copies_of_the_files_that_git_ignores(self):
         reads = """

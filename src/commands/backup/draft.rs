@@ -4,7 +4,6 @@
 //! without a lock was left by a killed process. The next writer removes it before it needs the
 //! room.
 
-use rustix::fs::fstatvfs;
 use std::fs::{self, File};
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, ErrorKind};
@@ -13,8 +12,6 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{self, Path, PathBuf};
 
 const SUFFIX: &str = ".partial";
-/// A file leaves as many bytes free as it has, up to this many.
-const MAX_RESERVE: u64 = 64 << 20;
 
 /// A file's future contents, which only its owner may read. Dropping it leaves the file unchanged.
 pub(super) struct Draft {
@@ -47,24 +44,6 @@ impl Drop for Draft {
         // After a commit it is gone already. Otherwise the next writer removes what remains.
         let _ = fs::remove_file(&self.path);
     }
-}
-
-/// Fails if `more` bytes in `file` would nearly fill its disk, which would stop a server that
-/// shares it.
-pub(super) fn check_room(file: &File, more: usize) -> io::Result<()> {
-    // A file system without a limit reports no blocks at all.
-    let Some(disk) = fstatvfs(file).ok().filter(|disk| disk.f_blocks > 0) else {
-        return Ok(());
-    };
-    let reserve = MAX_RESERVE.min(file.metadata()?.len() + more as u64);
-    if disk.f_bavail.saturating_mul(disk.f_frsize) >= reserve + more as u64 {
-        return Ok(());
-    }
-    let reason = format!(
-        "it would leave less than {} MiB free on its disk, which a server may need",
-        reserve.div_ceil(1 << 20)
-    );
-    Err(io::Error::new(ErrorKind::StorageFull, reason))
 }
 
 /// Creates and locks a draft of `path`.

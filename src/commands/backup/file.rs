@@ -7,7 +7,8 @@
 //!   one that marks the end. `WORD` is `agents`. A block begins with its length and the CRC-32C of
 //!   the contents of all blocks up to and including this one, as two little-endian `u32`.
 
-use super::draft::{Draft, check_room};
+use super::draft::Draft;
+use crate::commands::disk_usage::DiskUsage;
 use chatroom_agents::backup::Manifest;
 use chatroom_cli::failure::Failure;
 use chatroom_machine::RECORD_MAX;
@@ -73,9 +74,8 @@ pub(super) fn write(path: &Path, store: &KeyValue) -> Result<(), Failure> {
         2
     };
     let written = Draft::of(path).and_then(|mut draft| {
-        check_room(&draft.file, snapshot.len())?;
         writeln!(draft.file, "{MAGIC}{version} {}", checksum(&snapshot))?;
-        draft.file.write_all(&snapshot)?;
+        DiskUsage::default().write(&draft.file, &snapshot)?;
         draft.commit()
     });
     written.map_err(|error| unwritable(path, &error))
@@ -135,6 +135,7 @@ pub(super) fn read_from(file: File, path: &Path) -> Result<Contents, Failure> {
 /// Writes the backup of a grid of agents.
 pub(super) struct Writer<'a> {
     file: &'a File,
+    usage: DiskUsage,
     checksum: u32,
     unsynced: usize,
 }
@@ -143,6 +144,7 @@ impl<'a> Writer<'a> {
     pub(super) fn new(file: &'a File, manifest: &Manifest) -> io::Result<Self> {
         let mut writer = Self {
             file,
+            usage: DiskUsage::default(),
             checksum: 0,
             unsynced: 0,
         };
@@ -152,11 +154,10 @@ impl<'a> Writer<'a> {
     }
 
     pub(super) fn add(&mut self, block: &[u8]) -> io::Result<()> {
-        check_room(self.file, block.len())?;
         self.checksum = crc32c_append(self.checksum, block);
         let header = [block.len() as u32, self.checksum].map(u32::to_le_bytes);
         self.file.write_all(header.as_flattened())?;
-        self.file.write_all(block)?;
+        self.usage.write(self.file, block)?;
         self.unsynced += block.len();
         if self.unsynced >= SYNC_INTERVAL {
             self.unsynced = 0;

@@ -345,6 +345,6 @@ fn unsortable(error: io::Error) -> Failure {
             "cannot use a temporary file in {}: {error}",
             folder.display()
         ),
-        "set TMPDIR to a folder that has room for twice the input",
+        "set TMPDIR to a folder that has room for twice the input, and 64 MiB more",
     )
 }

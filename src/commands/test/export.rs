@@ -201,6 +201,7 @@ fn write_files(
     folder: &Path,
     observe: Observer<'_>,
 ) -> io::Result<()> {
+    scratch::check_room(files.iter().map(|file| file.size).sum())?;
     let mut requests = scratch::file()?;
     let objects: String = files.iter().flat_map(|file| [&file.object, "\n"]).collect();
     requests.write_all(objects.as_bytes())?;

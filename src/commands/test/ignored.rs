@@ -6,6 +6,7 @@
 
 use super::export::{MAX_DATA_BYTES, MAX_DATA_FILES, distance, is_module};
 use super::git::Git;
+use super::scratch;
 use super::written::belongs_to_tool;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -46,14 +47,18 @@ pub(super) fn add(
         entries: MAX_DATA_FILES,
         bytes: MAX_DATA_BYTES,
     };
-    let mut added = Vec::new();
-    for path in paths {
-        let real = repository.join(&path);
-        let entries = if is_module(&path) && real.is_file() {
+    let to_copy = paths.iter().map(|path| {
+        if is_module(path) && repository.join(path).is_file() {
             Some(vec![path.clone()])
         } else {
-            list(repository, &path, &mut room)
-        };
+            list(repository, path, &mut room)
+        }
+    });
+    let to_copy: Vec<_> = to_copy.collect();
+    scratch::check_room(MAX_DATA_BYTES - room.bytes)?;
+    let mut added = Vec::new();
+    for (path, entries) in paths.into_iter().zip(to_copy) {
+        let real = repository.join(&path);
         // A file that can't be read is of no use to the new code either.
         match entries {
             Some(entries) => {

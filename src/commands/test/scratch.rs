@@ -1,5 +1,6 @@
 //! Temporary files and folders that only this user can read.
 
+use crate::commands::disk_usage::DiskUsage;
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -36,6 +37,16 @@ impl Folder {
 pub(super) fn file() -> io::Result<File> {
     let named = Builder::new().append(true).tempfile().map_err(with_hint)?;
     Ok(named.into_file())
+}
+
+/// Fails if temporary files of this size would nearly fill their disk.
+pub(super) fn check_room(bytes: u64) -> io::Result<()> {
+    DiskUsage::default().add(&file()?, bytes).map_err(|error| {
+        io::Error::other(format!(
+            "cannot write {bytes} bytes to {}: {error}: expected TMPDIR to name a folder with more room",
+            env::temp_dir().display()
+        ))
+    })
 }
 
 fn with_hint(error: io::Error) -> io::Error {

@@ -1,10 +1,11 @@
 //! An external merge sort of lines. Its temporary files have no names, so they are gone when the
 //! process ends in any way.
 
+use crate::commands::disk_usage::DiskUsage;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, BufWriter, Lines, Seek, Write};
+use std::io::{self, BufRead, BufReader, Lines, Seek};
 use std::mem;
 use tempfile::NamedTempFile;
 
@@ -12,6 +13,8 @@ use tempfile::NamedTempFile;
 const RUN_SIZE: usize = 4 << 20;
 /// This many runs of one level are merged into one of the next, so few files are ever open.
 const FAN_IN: usize = 32;
+/// How many bytes are written at once, after checking that the disk has room for them.
+const WRITE_SIZE: usize = 64 << 10;
 
 pub(super) struct Sorter {
     run_size: usize,
@@ -19,6 +22,7 @@ pub(super) struct Sorter {
     size: usize,
     /// From the highest level to the lowest.
     runs: Vec<Run>,
+    usage: DiskUsage,
 }
 
 /// A file of sorted lines.
@@ -35,6 +39,7 @@ impl Default for Sorter {
             lines: Vec::new(),
             size: 0,
             runs: Vec::new(),
+            usage: DiskUsage::default(),
         }
     }
 }
@@ -62,26 +67,36 @@ impl Sorter {
         let mut lines = mem::take(&mut self.lines);
         self.size = 0;
         lines.sort_unstable();
-        self.runs.push(Run::write(lines.into_iter().map(Ok), 0)?);
+        let run = Run::write(lines.into_iter().map(Ok), 0, &mut self.usage)?;
+        self.runs.push(run);
         while let Some(first) = self.runs.len().checked_sub(FAN_IN)
             && self.runs[first].level == self.runs[first + FAN_IN - 1].level
         {
             let runs = self.runs.split_off(first);
-            self.runs
-                .push(Run::write(Merge::new(&runs)?, runs[0].level + 1)?);
+            let run = Run::write(Merge::new(&runs)?, runs[0].level + 1, &mut self.usage)?;
+            self.runs.push(run);
         }
         Ok(())
     }
 }
 
 impl Run {
-    fn write(lines: impl Iterator<Item = io::Result<String>>, level: u32) -> io::Result<Self> {
-        let mut file = BufWriter::new(NamedTempFile::new()?.into_file());
+    fn write(
+        lines: impl Iterator<Item = io::Result<String>>,
+        level: u32,
+        usage: &mut DiskUsage,
+    ) -> io::Result<Self> {
+        let file = NamedTempFile::new()?.into_file();
+        let mut buffer = String::new();
         for line in lines {
-            file.write_all(line?.as_bytes())?;
-            file.write_all(b"\n")?;
+            buffer.push_str(&line?);
+            buffer.push('\n');
+            if buffer.len() >= WRITE_SIZE {
+                usage.write(&file, buffer.as_bytes())?;
+                buffer.clear();
+            }
         }
-        let file = file.into_inner()?;
+        usage.write(&file, buffer.as_bytes())?;
         Ok(Self { file, level })
     }
 }
