@@ -23,6 +23,21 @@ tests:
             exp_annotations:
               summary: a has not been connected to server 1 for a minute
               description: Check that the peer has the same grid file, and the address that is listed there.
+  - name: One server runs short of inodes, and another only for a moment
+    interval: 1m
+    input_series:
+      - {series: 'chatroom_disk_free_inodes{instance="a"}', values: "10x10"}
+      - {series: 'chatroom_disk_free_inodes{instance="b"}', values: "50x5 10 50x4"}
+      - {series: 'chatroom_disk_size_inodes{instance="a"}', values: "100x10"}
+      - {series: 'chatroom_disk_size_inodes{instance="b"}', values: "100x10"}
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: ChatroomInodesLow
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations:
+              summary: The disk of a has only 10% of its inodes free
+              description: Find folders with many files with `du --inodes`, and delete some. A server exits when it cannot create a file.
   - name: One server runs short of disk space and memory, and another only for a moment
     interval: 1m
     input_series:

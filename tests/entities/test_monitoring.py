@@ -1,5 +1,6 @@
 """What Prometheus learns of certificates and backups, in a grid with TLS."""
 
+import os
 import re
 import ssl
 import subprocess
@@ -99,5 +100,7 @@ class Monitoring(unittest.TestCase):
         self.expect_days_until("backup_last_success", 0)
         queries = "".join((ROOT / "docs/deploy" / file).read_text() for file in ("alerts.yml", "dashboard.json"))
         missing = set(re.findall(r"\bchatroom_(\w+)", queries)) - set(self.metrics())
+        if not os.statvfs(self.app.folder).f_files:
+            missing -= {"disk_free_inodes", "disk_size_inodes"}
         # This server has no peers; see tests/operations/metrics.rs.
         self.assertEqual(missing, {"peer_up", "peer_removed"})

@@ -1,7 +1,11 @@
 """Real servers of a store, each on a disk of its own that other files fill."""
 
+import http.client
+import os
+import re
 import subprocess
 import unittest
+from contextlib import closing
 
 from tests.support import ENVIRONMENT, Master, Servers, until
 from tests.support.disks import MIB, SmallDisks
@@ -57,6 +61,23 @@ class Grid(Servers):
     def await_refusal(self, server: int, *words: object) -> None:
         """Repeats a command that changes nothing, until it names the disk of `server`."""
         until(lambda: f"could fill the disk of server {server}" in self.run(*words).stderr, "the refusal")
+
+
+class Inodes(unittest.TestCase):
+    def test_the_metrics_count_inodes_if_the_disk_limits_them(self) -> None:
+        grid = Grid(self, 1)
+        grid.start(0, "--metrics", f"{grid.host}:9100", stderr=subprocess.DEVNULL)
+        until(lambda: grid.ask(0, "put a 1") == "ok", "the store")
+
+        def scrape(limit: int) -> dict[str, float]:
+            subprocess.run([*grid.disks.prefix, "mount", "-o", f"remount,nr_inodes={limit}", "none", "disk0"], check=True)
+            with closing(http.client.HTTPConnection(grid.host, 9100)) as connection:
+                connection.request("GET", "/metrics")
+                text = connection.getresponse().read().decode()
+            return {name: float(value) for name, value in re.findall(r"(?m)^chatroom_disk_(\w+)_inodes (.+)", text)}
+
+        self.assertEqual(scrape(100), {"size": 100, "free": os.statvfs(grid.disks.paths[0]).f_favail})
+        self.assertEqual(scrape(0), {})
 
 
 class Agents(unittest.TestCase):

@@ -1,4 +1,4 @@
-//! The disk space and the memory that a server has, read at each scrape.
+//! The disk space, inodes and memory that a server has, read at each scrape.
 
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
@@ -17,7 +17,8 @@ pub(crate) struct Resources {
 impl Collector for Resources {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let disk = self.state.as_ref().and_then(|state| statvfs(state).ok());
-        // A file system without a limit reports no blocks at all.
+        // A file system without a limit reports no inodes, as Btrfs does, or no blocks.
+        let inodes = disk.as_ref().filter(|disk| disk.f_files > 0);
         let disk = disk.as_ref().filter(|disk| disk.f_blocks > 0);
         let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
         let group_limit = group_memory_limit(Path::new("/sys/fs/cgroup"), &groups);
@@ -31,6 +32,16 @@ impl Collector for Resources {
                 "disk_size_bytes",
                 "The size of the file system of --state",
                 disk.map(|disk| disk.f_blocks.saturating_mul(disk.f_frsize)),
+            ),
+            (
+                "disk_free_inodes",
+                "Free inodes on the file system of --state, if it limits them",
+                inodes.map(|disk| disk.f_favail),
+            ),
+            (
+                "disk_size_inodes",
+                "All inodes of the file system of --state, if it limits them",
+                inodes.map(|disk| disk.f_files),
             ),
             (
                 "memory_limit_bytes",
