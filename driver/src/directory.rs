@@ -4,7 +4,8 @@
 use crate::error::{DiskError, Error};
 use crate::predecessor;
 use chatroom_storage::Disk;
-use rustix::fs::{AtFlags, Dir, Mode, OFlags, fstatvfs, openat, renameat, unlinkat};
+use rustix::fs::{AtFlags, Dir, Mode, OFlags, fstat, fstatvfs, openat, renameat, statat, unlinkat};
+use rustix::io::Errno;
 use std::collections::BTreeMap;
 use std::fs::{DirBuilder, File, Permissions, TryLockError};
 use std::io::{self, ErrorKind, Read, Write};
@@ -230,5 +231,15 @@ impl Disk for Directory {
         let found = fstatvfs(&self.handle).ok()?;
         // A file system without a limit reports no blocks at all.
         (found.f_blocks > 0).then(|| found.f_bavail.saturating_mul(found.f_frsize))
+    }
+
+    fn is_lost(&mut self, name: &str) -> bool {
+        match statat(&self.handle, name, AtFlags::empty()) {
+            Ok(named) => {
+                let written = self.open.get(name).and_then(|file| fstat(file).ok());
+                written.is_some_and(|written| written.st_ino != named.st_ino)
+            }
+            Err(error) => error == Errno::NOENT,
+        }
     }
 }

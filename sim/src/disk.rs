@@ -93,6 +93,8 @@ struct Content {
     durable: Vec<u8>,
     /// The changes to `bytes` that `durable` does not contain yet.
     changes: Vec<ByteChange>,
+    /// Whether a process created the file by continuing to write to one that was removed.
+    is_lost: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -319,7 +321,7 @@ impl SimDisk {
             image.files.push(Content {
                 durable: bytes.clone(),
                 bytes,
-                changes: Vec::new(),
+                ..Content::default()
             });
             image.names.insert(name, at);
         }
@@ -413,7 +415,10 @@ impl Disk for SimDisk {
         if !image.names.contains_key(name) {
             image.call()?;
             let file = image.files.len();
-            image.files.push(Content::default());
+            image.files.push(Content {
+                is_lost: offset > 0,
+                ..Content::default()
+            });
             image.change(NameChange::Link(name.to_owned(), file));
         }
         let mut failure = match image.call() {
@@ -486,6 +491,11 @@ impl Disk for SimDisk {
 
     fn free_space(&mut self) -> Option<u64> {
         self.0.borrow().free_space()
+    }
+
+    fn is_lost(&mut self, name: &str) -> bool {
+        let mut image = self.0.borrow_mut();
+        image.file(name).map_or(true, |file| file.is_lost)
     }
 }
 

@@ -154,6 +154,26 @@ fn acknowledged_data_survives_all_faults() {
 }
 
 #[test]
+fn a_running_server_notices_a_lost_file() {
+    for seed in 0..20 {
+        let mut plan = Plan::new(seed, 1, at(3 * SECOND));
+        let choice = Choice::seed(seed);
+        plan.push(Instant::ZERO, Change::Start(Host(0)));
+        adding(&mut plan, Host(0), choice.on("adding"));
+        let loss = DiskFault::LoseFile(choice.on("byte").bits());
+        plan.push(at(SECOND / 2), Change::Disk(Host(0), loss));
+        // A snapshot would make the lost file unnecessary.
+        let world = Counters {
+            every: 0,
+            ..counters(seed)
+        };
+        let outcome = checked(&world, &plan);
+        assert_eq!(outcome.violation, None, "seed {seed}");
+        assert_eq!(outcome.observer.seen.shortened, 1, "seed {seed}");
+    }
+}
+
+#[test]
 fn files_of_others_are_kept() {
     let mut disk = SimDisk::new(Choice::seed(1));
     let unfinished = "adds-00000000000000000000.log.new";

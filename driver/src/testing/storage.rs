@@ -28,6 +28,7 @@ macro_rules! storage_suite {
             torn_tail_is_truncated,
             flipped_bit_is_reported,
             shortened_volume_is_reported,
+            lost_files_end_a_running_server,
             full_file_system_loses_no_acknowledged_record,
             file_size_limit_loses_no_acknowledged_record,
             second_server_on_a_directory_is_rejected,
@@ -522,6 +523,48 @@ pub fn second_server_on_a_directory_is_rejected<R: Runtime>() {
     let server = RunningServer::new::<R>(state.path(), CounterConfig::default());
     drop(Client::new(server.host, 0));
     server.stop();
+}
+
+/// Writes to a deleted or replaced file succeed, but the server must not go on acknowledging them.
+/// Moving the directory loses nothing.
+#[allow(missing_docs)]
+pub fn lost_files_end_a_running_server<R: Runtime>() {
+    let losses: [fn(&Path); 3] = [
+        |state| fs::remove_dir_all(state).unwrap(),
+        |state| fs::remove_file(segment(state)).unwrap(),
+        |state| {
+            fs::copy(segment(state), state.join("copy")).unwrap();
+            fs::rename(state.join("copy"), segment(state)).unwrap();
+        },
+    ];
+    for lose in losses {
+        let folder = tempdir().unwrap();
+        let [state, moved] = ["state", "moved"].map(|name| folder.path().join(name));
+        // Without snapshots, the server creates no further file.
+        let server = RunningServer::new::<R>(&state, CounterConfig::default());
+        let mut client = Client::new(server.host, 0);
+        let mut is_acknowledged = || client.add(1) && client.acknowledged().is_some();
+        assert!(is_acknowledged());
+        fs::rename(&state, &moved).unwrap();
+        let mut wait_for_end = |patience| {
+            let begin = Instant::now();
+            while begin.elapsed() < patience {
+                if !is_acknowledged() {
+                    return true;
+                }
+                // Keeps the log within its first segment.
+                thread::sleep(Duration::from_millis(10));
+            }
+            false
+        };
+        assert!(!wait_for_end(Duration::from_millis(1_100)));
+        lose(&moved);
+        assert!(wait_for_end(LONG), "the server still acknowledges");
+        let error = server.outcome().unwrap_err();
+        let place = format!("in {}: cannot use the file adds-0", state.display());
+        assert!(error.to_string().starts_with(&place), "{error}");
+        assert!(error.is_of_contents());
+    }
 }
 
 /// Two servers cannot write to the same data, even if the lock file is deleted, the directory is

@@ -13,7 +13,7 @@ const BATCH_SIZE: usize = 4 << 20;
 /// See [`Batch::is_small`].
 const SMALL: usize = 4 << 10;
 
-/// How often the free space is measured while nothing is stored.
+/// How often the store looks for lost files, and measures the free space while nothing is stored.
 const MEASURE_INTERVAL: Duration = Duration::from_millis(1_000);
 
 /// The size of a snapshot chunk in blocks: half a MiB, so that log records never wait long behind a
@@ -27,6 +27,8 @@ const FIRST_BLOCK_PAYLOAD: usize = BLOCK_PAYLOAD - RECORD_OVERHEAD;
 pub struct Batch {
     pub(crate) parts: Vec<Part>,
     pub(crate) abandoned: Abandoned,
+    /// Whether the commit first checks that no file is lost.
+    pub(crate) checks_files: bool,
 }
 
 /// The part of a batch for one storage volume.
@@ -107,6 +109,9 @@ pub struct Batcher {
     free_space: Option<(u64, Instant)>,
     /// Whether a batch is due even without records. Its commit frees and measures space.
     needs_upkeep: bool,
+    /// Whether the next batch checks for lost files, and when to ask for that again.
+    checks_files: bool,
+    check_files_at: Instant,
 }
 
 #[derive(Debug)]
@@ -146,6 +151,8 @@ impl Batcher {
             abandoned: Vec::new(),
             free_space: None,
             needs_upkeep: false,
+            checks_files: false,
+            check_files_at: Instant::ZERO,
         }
     }
 
@@ -202,8 +209,13 @@ impl Batcher {
 
     /// Makes a batch due, even an empty one, if the machine has
     /// [abandoned](Machine::take_abandoned) records or the free space was last measured a second
-    /// ago. Call this after draining the machine. Does nothing unless free space was reported.
+    /// ago, provided that free space was reported. Once a second, it also has the next batch check
+    /// for [lost](crate::Disk::is_lost) files. Call this after draining the machine.
     pub fn plan_upkeep<M: Machine + ?Sized>(&mut self, machine: &mut M, now: Instant) {
+        if self.check_files_at <= now {
+            self.checks_files = true;
+            self.check_files_at = now + MEASURE_INTERVAL;
+        }
         if let Some((_, measure_at)) = self.free_space
             && !self.busy
         {
@@ -232,7 +244,11 @@ impl Batcher {
         }
         let parts = core::mem::take(&mut self.parts);
         let abandoned = core::mem::take(&mut self.abandoned);
-        let mut batch = Batch { parts, abandoned };
+        let mut batch = Batch {
+            parts,
+            abandoned,
+            checks_files: false,
+        };
         let volumes = (0..).map(VolumeId).zip(&mut self.volumes);
         for (id, state) in volumes.filter(|(_, state)| state.is_due()) {
             let mut part = Part {
@@ -262,6 +278,7 @@ impl Batcher {
             }
         }
         self.busy = core::mem::take(&mut self.needs_upkeep) || !batch.parts.is_empty();
+        batch.checks_files = self.busy && core::mem::take(&mut self.checks_files);
         self.busy.then_some(batch)
     }
 

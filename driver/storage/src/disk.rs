@@ -60,6 +60,13 @@ pub trait Disk {
     fn free_space(&mut self) -> Option<u64> {
         None
     }
+
+    /// Returns whether someone else has deleted or replaced a file. Writes to such a file may still
+    /// succeed, but no recovery would find them. Returns `false`, the default, if that is unknown.
+    fn is_lost(&mut self, name: &str) -> bool {
+        let _ = name;
+        false
+    }
 }
 
 impl<D: Disk + ?Sized> Disk for Box<D> {
@@ -95,5 +102,9 @@ impl<D: Disk + ?Sized> Disk for Box<D> {
 
     fn free_space(&mut self) -> Option<u64> {
         (**self).free_space()
+    }
+
+    fn is_lost(&mut self, name: &str) -> bool {
+        (**self).is_lost(name)
     }
 }

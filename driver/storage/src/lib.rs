@@ -73,6 +73,9 @@
 //! the number after the last record, the number of the last segment's first record, and that
 //! segment's length in bytes.
 //!
+//! Writes to an open file succeed even after it was deleted. About once a second, a commit
+//! therefore checks that no segment or snapshot is [lost](Disk::is_lost).
+//!
 //! # Corruption
 //!
 //! Any other difference from what was written is *corruption*: an error that names the file and the

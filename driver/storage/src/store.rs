@@ -440,9 +440,12 @@ impl<D: Disk> Store<D> {
     /// return without an error, all of the batch's records survive a power failure.
     ///
     /// # Errors
-    /// If the disk failed. The store must then not be used any more; only opening it again shows
-    /// what is durable.
+    /// If the disk failed, or a file is [lost](Disk::is_lost). The store must then not be used any
+    /// more; only opening it again shows what is durable.
     pub fn commit(&mut self, batch: &Batch) -> Result<(), Error<D::Error>> {
+        if batch.checks_files {
+            self.check_files()?;
+        }
         for &(volume, number) in &batch.abandoned {
             if let Some(log) = self.logs.get_mut(volume.index()) {
                 log.abandoned.insert(number);
@@ -459,6 +462,25 @@ impl<D: Disk> Store<D> {
         let unneeded = unneeded.map(|(_, length)| length.saturating_sub(BLOCK_SIZE as u64));
         let unfinished = self.logs.iter().map(|log| log.unfinished);
         self.counts_as_free = unneeded.chain(unfinished).sum::<u64>() + self.spares.size();
+        Ok(())
+    }
+
+    /// Fails if a file that the next recovery needs is lost.
+    #[cold]
+    fn check_files(&mut self) -> Result<(), Error<D::Error>> {
+        let volumes = self.volumes.iter().zip(&self.logs);
+        for (volume, log) in volumes.filter(|(_, log)| log.next > 0) {
+            let segments = log.segments.iter();
+            let segments = segments.map(|first| segment_name(volume, *first));
+            let snapshot = (volume.kind == VolumeKind::Snapshot).then(|| snapshot_name(volume));
+            if let Some(file) = segments.chain(snapshot).find(|f| self.disk.is_lost(f)) {
+                return Err(Error::Shortened {
+                    file,
+                    found: None,
+                    expected: log.next,
+                });
+            }
+        }
         Ok(())
     }
 

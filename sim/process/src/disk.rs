@@ -50,4 +50,8 @@ impl Disk for DriverDisk {
     fn free_space(&mut self) -> Option<u64> {
         self.0.free_space()
     }
+
+    fn is_lost(&mut self, name: &str) -> bool {
+        self.0.is_lost(name)
+    }
 }

@@ -163,6 +163,10 @@ impl Disk for FaultyDisk {
         }
         self.disk.sync_names()
     }
+
+    fn is_lost(&mut self, name: &str) -> bool {
+        self.disk.is_lost(name)
+    }
 }
 
 #[test]
