@@ -47,6 +47,8 @@ tests:
       - {series: 'chatroom_disk_size_bytes{instance="b"}', values: "100x10"}
       - {series: 'chatroom_disk_missing_bytes{instance="a"}', values: "3145728x10"}
       - {series: 'chatroom_disk_missing_bytes{instance="b"}', values: "0x5 1024 0x4"}
+      - {series: 'chatroom_disk_refuses_writes{instance="a"}', values: "1x10"}
+      - {series: 'chatroom_disk_refuses_writes{instance="b"}', values: "0x5 1 0x4"}
       - {series: 'chatroom_rewrite_pending_seconds{instance="a"}', values: "3300+60x10"}
       - {series: 'chatroom_rewrite_pending_seconds{instance="b"}', values: "0x5 60 0x4"}
       - {series: 'process_resident_memory_bytes{instance="a"}', values: "90x10"}
@@ -60,7 +62,14 @@ tests:
           - exp_labels: {severity: warning, instance: a}
             exp_annotations:
               summary: The disk of a has only 10% free
-              description: Delete other files, such as old backups, or enlarge the disk. A server exits when its disk is full.
+              description: Delete other files, such as old backups, or enlarge the disk. Writes are refused before the disk is full.
+      - eval_time: 6m
+        alertname: ChatroomWritesRefused
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: a}
+            exp_annotations:
+              summary: a refuses writes for lack of disk space
+              description: Delete data, or free as much as `chatroom status` says.
       - eval_time: 6m
         alertname: ChatroomMaintenanceLacksSpace
         exp_alerts:

@@ -79,7 +79,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The disk of {{ $labels.instance }} has only {{ $value | humanizePercentage }} free"
-          description: Delete other files, such as old backups, or enlarge the disk. A server exits when its disk is full.
+          description: Delete other files, such as old backups, or enlarge the disk. Writes are refused before the disk is full.
       - alert: ChatroomInodesLow
         expr: chatroom_disk_free_inodes / chatroom_disk_size_inodes < 0.15
         for: 5m
@@ -87,6 +87,13 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} has only {{ $value | humanizePercentage }} of its inodes free"
           description: Find folders with many files with `du --inodes`, and delete some. A server exits when it cannot create a file.
+      - alert: ChatroomWritesRefused
+        expr: chatroom_disk_refuses_writes > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} refuses writes for lack of disk space"
+          description: Delete data, or free as much as `chatroom status` says.
       # Until a checkpoint fits, the log only grows.
       - alert: ChatroomMaintenanceLacksSpace
         expr: chatroom_disk_missing_bytes > 0
