@@ -34,7 +34,7 @@ class FillingDisks(unittest.TestCase):
     def setUp(self):
         self.app = app = App(self, CODE, servers=3, http=True, start=False)
         (app.folder / "state").mkdir()
-        self.disks = SmallDisks(self, app.folder, *(f"state/app-agents-{number}" for number in range(3)))
+        self.disks = SmallDisks(self, app.folder, *(f"state/local-agents-{number}" for number in range(3)))
         for disk in range(3):
             self.disks.leave_free(40 * MIB, disk)
         app.prefix = self.disks.prefix

@@ -15,6 +15,8 @@ SIZE = 20_000
 # How many requests each client sends before it reads their replies.
 WINDOW = 50
 FULL = "error the store is full"
+# A server that has caught up by a snapshot knows only that its clients' requests were applied.
+APPLIED = {"ok", "error this server was behind and has missed the answer"}
 
 
 def value(key, version):
@@ -45,9 +47,9 @@ class Client:
         """Returns how many writes were refused."""
         versions = {key: self.versions.get(key, 0) + 1 for key in keys}
         replies = self.ask([f"put {key} {value(key, version)}" for key, version in versions.items()])
-        assert all(reply == "ok" or reply.startswith(FULL) for reply in replies), set(replies)
-        self.versions.update(pair for pair, reply in zip(versions.items(), replies) if reply == "ok")
-        return len(replies) - replies.count("ok")
+        assert all(reply in APPLIED or reply.startswith(FULL) for reply in replies), set(replies)
+        self.versions.update(pair for pair, reply in zip(versions.items(), replies) if reply in APPLIED)
+        return sum(reply.startswith(FULL) for reply in replies)
 
     def add(self, count):
         return self.put(list(itertools.islice(self.keys, count)))
@@ -65,7 +67,7 @@ class Client:
 
     def delete_most(self):
         keys = [key for number, key in enumerate(self.versions) if number % 8]
-        assert self.ask([f"delete {key}" for key in keys]) == ["ok"] * len(keys)
+        assert set(self.ask([f"delete {key}" for key in keys])) <= APPLIED
         for key in keys:
             del self.versions[key]
 

@@ -671,7 +671,9 @@ impl Replica {
                 }
                 Log::Decided(consensus) => {
                     consensus.quorums_mut().is_stopped = self.repair.is_some();
-                    consensus.pause(env.pauses_log && self.is_stored);
+                    if self.is_stored {
+                        consensus.pause_log(env.pause);
+                    }
                     consensus.update_candidacy(now);
                     if consensus.has_settled() {
                         proposals.open(state);

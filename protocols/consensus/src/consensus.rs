@@ -52,6 +52,18 @@ pub struct Config<Q> {
     pub pause: Duration,
 }
 
+/// What a server holds back while a checkpoint needs the rest of its disk.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub enum Pause {
+    /// The log grows as usual.
+    #[default]
+    Nothing,
+    /// It proposes no values.
+    Proposing,
+    /// It neither proposes, accepts nor learns values.
+    Everything,
+}
+
 /// The latency and health of a server's disk. A server without a disk uses the default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Disk {
@@ -79,7 +91,7 @@ pub struct Consensus<V, Q> {
     disk: Disk,
     /// Whether housekeeping proposals are suppressed: see [`reserve`](Self::reserve).
     is_reserved: bool,
-    is_paused: bool,
+    pause_of_log: Pause,
     /// The first undecided slot at the last tick, to detect a stall.
     last_frontier: u64,
     out: Outbox<V>,
@@ -106,7 +118,7 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
             pause: config.pause,
             disk: Disk::default(),
             is_reserved: false,
-            is_paused: false,
+            pause_of_log: Pause::Nothing,
             last_frontier: 0,
             out: Outbox(VecDeque::new()),
         }
@@ -291,14 +303,14 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
     /// Updates the latency and health of this server's disk.
     pub const fn set_disk(&mut self, disk: Disk) {
         self.disk = disk;
-        self.acceptor.is_full = disk.is_full || self.is_paused;
+        self.acceptor.is_full = disk.is_full || matches!(self.pause_of_log, Pause::Everything);
     }
 
-    /// Sets whether the log must not grow for a moment. The server then neither proposes, accepts
-    /// nor learns values, but unlike one with a [full](Disk::is_full) backlog, it may go on leading.
+    /// Keeps the log from growing for a moment. Unlike a server with a [full](Disk::is_full) backlog,
+    /// this one may go on leading.
     #[doc(hidden)]
-    pub const fn pause(&mut self, is_paused: bool) {
-        self.is_paused = is_paused;
+    pub const fn pause_log(&mut self, pause: Pause) {
+        self.pause_of_log = pause;
         self.set_disk(self.disk);
     }
 
@@ -686,7 +698,7 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
                 }
                 break;
             }
-            let next = || if self.is_paused { None } else { next() };
+            let next = || (self.pause_of_log == Pause::Nothing).then(&mut next)?;
             let Some(value) = leader.next_value(&self.group, self.is_reserved, next) else {
                 break;
             };

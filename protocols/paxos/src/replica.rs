@@ -183,6 +183,9 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     /// Applies the value of the next slot, and sends the replies.
     fn apply(&mut self, cx: &mut Cx<'_>, value: &Value) {
         self.snapshots.since += value.bytes().len();
+        if cx.free_space().is_some() {
+            self.space.logged += value.bytes().len() as u64;
+        }
         let id = self.id;
         let framing = self.framing;
         let requests = &mut self.requests;

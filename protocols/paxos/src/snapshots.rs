@@ -16,6 +16,7 @@ use crate::message::{Message, PaxosMessage};
 use crate::past_index::{self, ChecksumRecord};
 use crate::record::Record;
 use crate::rules::Rules;
+use crate::space::Space;
 use crate::state::State;
 use crate::{Cx, LOG, Paxos, SNAPSHOT, SUM};
 use alloc::collections::BTreeSet;
@@ -262,10 +263,9 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         }
         let room = self.room(cx);
         let size = self.snapshot_size();
-        let budget = &mut self.space.budget;
-        if !compaction.is_due(self.snapshots.size(), self.snapshots.since)
-            && !budget.begin_compaction(room, size, self.state.next)
-        {
+        let is_due = compaction.is_due(self.snapshots.size(), self.snapshots.since);
+        let Space { budget, logged, .. } = &mut self.space;
+        if !budget.begin_compaction(room, size, *logged, || is_due) && !is_due {
             return;
         }
         if room.missing_to_compact(size) > 0 {
@@ -435,7 +435,9 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     pub(crate) fn truncate(&mut self, cx: &mut Cx<'_>, first: u64) {
         if let Some(through) = first.checked_sub(1) {
             cx.discard(LOG, through);
-            self.space.budget.note_discard(self.room(cx), 0, 1);
+            self.space
+                .budget
+                .note_discard(cx.now(), self.room(cx), 0, 1);
         }
         self.consensus.forget_below(self.snapshots.previous);
     }

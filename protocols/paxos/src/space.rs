@@ -11,11 +11,15 @@ use chatroom_replica::state_machine::StateMachine;
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Space {
     pub(crate) budget: Budget,
+    /// How many bytes of the log were applied since the server started.
+    pub(crate) logged: u64,
     /// The allowances of the servers that are up and lack plenty of space, this one included. Only
     /// such servers announce theirs.
     short: BTreeMap<u32, Allowance>,
     /// The allowance of the group, unless it is plenty.
     of_group: Option<Allowance>,
+    /// Whether this server lacks plenty of space.
+    is_tight: bool,
     pub(crate) shortage: Shortage,
 }
 
@@ -26,7 +30,9 @@ impl Space {
 
     /// Returns whether the free space must be watched, because something waits for more.
     pub(crate) const fn needs_ticks(&self) -> bool {
-        self.shortage.for_writes > 0 || self.shortage.for_maintenance > 0
+        self.shortage.for_writes > 0
+            || self.shortage.for_maintenance > 0
+            || self.is_tight && self.budget.is_freeing()
     }
 }
 
@@ -75,7 +81,9 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         if self.snapshots.are_durable() {
             let records = (self.snapshots.size() + self.snapshots.since) as u64;
             let room = self.room(cx);
-            self.space.budget.measure(room, records, cx.unsaved() == 0);
+            self.space
+                .budget
+                .measure(cx.now(), room, records, cx.unsaved() == 0);
         }
     }
 
@@ -90,16 +98,18 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         let is_compacting = !self.snapshots.are_durable() || self.space.budget.is_freeing();
         let is_unwritten = self.snapshots.next_chunk().is_some();
         let left = if is_unwritten { size } else { 0 };
-        self.consensus
-            .pause(is_compacting && room.pauses_log(size, left));
+        let pause =
+            is_compacting.then(|| self.space.budget.pause(room, size, self.space.logged, left));
+        self.consensus.pause_log(pause.unwrap_or_default());
         self.space.shortage.for_maintenance = self.snapshots.missing_space(room, size);
+        let (own, missing) = self.space.budget.allowance(room, size, is_compacting);
+        let plenty = Allowance::plenty(room.unit);
+        self.space.is_tight = own < plenty;
         // A service without a quota has no error with which to refuse growth.
         if self.state.machine.usage().is_none() {
             return;
         }
 
-        let (own, missing) = self.space.budget.allowance(room, size, is_compacting);
-        let plenty = Allowance::plenty(room.unit);
         let own = own.min(plenty);
         let told = self.space.short.get(&self.id).copied().unwrap_or(plenty);
         if !told.is_close_to(own) {

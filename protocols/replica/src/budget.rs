@@ -10,13 +10,17 @@ use crate::room::Room;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use chatroom_consensus::Pause;
 use chatroom_core::{ProtocolGauge, Warning};
+use chatroom_machine::{Duration, Instant};
 
 /// The reason with which a write is refused, or has to wait.
 pub const LOW_DISK: &str =
     "the servers are low on disk space: delete data, or free as much as `chatroom status` says";
 /// About how many bytes the files of a log need for each sync, beyond its records.
 const PADDING: u64 = 384;
+/// If an idle disk reports no change for this long, the discarded records have freed no file.
+const FREEING_TIME: Duration = Duration::from_millis(1_000);
 /// An allowance of this many [units](Room::unit) covers all the writes that can be in flight.
 const PLENTY: u64 = 512;
 
@@ -143,6 +147,8 @@ pub struct Budget {
     freeing: Option<Freeing>,
     /// How far the log had come, and the state's size, when it was last compacted for space.
     compacted_at: Option<(u64, u64)>,
+    /// How far the log had come when the current compaction began.
+    logged_before: u64,
 }
 
 #[derive(Clone, Copy, Debug, Hash)]
@@ -151,6 +157,7 @@ struct Freeing {
     free: u64,
     /// After this many more syncs, the driver has certainly carried that out.
     syncs: u8,
+    at: Instant,
 }
 
 impl Budget {
@@ -165,17 +172,18 @@ impl Budget {
     }
 
     /// Notes that a log of `before` records was cut down to `kept`.
-    pub fn note_discard(&mut self, room: Room, kept: u64, before: u64) {
+    pub fn note_discard(&mut self, at: Instant, room: Room, kept: u64, before: u64) {
         self.syncs = self.syncs.saturating_mul(kept) / before.max(1);
-        self.freeing = room.free.map(|free| Freeing { free, syncs: 2 });
+        self.freeing = room.free.map(|free| Freeing { free, syncs: 2, at });
     }
 
     /// Measures the capacity, given the bytes of all `records` that are not discarded.
     /// `is_synced` says that they are durable, so only the driver can have changed the free space.
-    pub fn measure(&mut self, room: Room, records: u64, is_synced: bool) {
+    pub fn measure(&mut self, now: Instant, room: Room, records: u64, is_synced: bool) {
         let Some(free) = room.free else { return };
-        self.freeing
-            .take_if(|freeing| is_synced && freeing.free != free);
+        self.freeing.take_if(|freeing| {
+            is_synced && (freeing.free < free || now.since(freeing.at) >= FREEING_TIME)
+        });
         if self.freeing.is_none() {
             self.capacity = free.saturating_add(records + self.syncs * PADDING);
         }
@@ -187,23 +195,54 @@ impl Budget {
         self.freeing.is_some()
     }
 
-    /// Returns whether the log must be compacted now, because soon that would not fit. `logged` is
-    /// any number that grows with the log.
-    pub fn begin_compaction(&mut self, room: Room, state: u64, logged: u64) -> bool {
+    /// Returns whether the whole log must be compacted now, because soon that would not fit. Must be
+    /// called whenever no compaction is in progress. `logged` counts the bytes that the log has ever
+    /// had, and `is_due` says whether a checkpoint is about to begin anyway.
+    pub fn begin_compaction(
+        &mut self,
+        room: Room,
+        state: u64,
+        logged: u64,
+        is_due: impl FnOnce() -> bool,
+    ) -> bool {
         let Some(free) = room.free else { return false };
+        self.logged_before = logged;
+        let spare = free.saturating_sub(room.margin(state) + room.unit);
+        if spare >= with_copy(state).max(1)
+            || self.freeing.is_some()
+            || self.compacted_at == Some((logged, state))
+            || room.missing_to_compact(state) > 0
+        {
+            return false;
+        }
         let obsolete = self.capacity.saturating_sub(free).saturating_sub(state);
         // The padding of a log that was recovered is unknown, so the first attempt needs no gain.
-        let is_worthwhile = self
-            .compacted_at
-            .is_none_or(|last| last != (logged, state) && obsolete >= room.unit.max(state / 16));
-        let begins = free < state + state / 8 + room.margin(state) + room.unit
-            && is_worthwhile
-            && self.freeing.is_none()
-            && room.missing_to_compact(state) == 0;
+        let is_worthwhile = self.compacted_at.is_none() || obsolete >= room.unit.max(state / 16);
+        // One shard's checkpoint may free nothing, and leave no room for those of the others.
+        let begins = spare <= state + state / 8 && is_worthwhile || is_due();
         if begins {
             self.compacted_at = Some((logged, state));
         }
         begins
+    }
+
+    /// Returns whether the log must wait for a compaction that has `left` bytes to write, because it
+    /// would take the room of that one or of the next. A follower that pauses falls behind, so the
+    /// leader goes first.
+    #[must_use]
+    pub fn pause(&self, room: Room, state: u64, logged: u64, left: u64) -> Pause {
+        let Some(free) = room.free else {
+            return Pause::Nothing;
+        };
+        let margin = room.margin(state);
+        let meanwhile = logged - self.logged_before;
+        let for_this = (left + margin / 4 * 3).saturating_sub(free);
+        let for_next = 2 * state + state / 16 + margin + room.unit + meanwhile;
+        match for_this.max(for_next.saturating_sub(self.capacity)) {
+            0 => Pause::Nothing,
+            missing if missing <= margin / 4 => Pause::Proposing,
+            _ => Pause::Everything,
+        }
     }
 
     /// Returns which writes fit, and how many more bytes must be free before all ordinary ones do.

@@ -42,26 +42,18 @@ impl Room {
     }
 
     /// Like [`missing`](Self::missing), for a checkpoint that shortens the log. Waiting only makes
-    /// that harder, so it needs less: the [log pauses](Self::pauses_log) instead.
+    /// that harder, so it needs less: the [log pauses](crate::budget::Budget::pause) instead.
     #[must_use]
     pub fn missing_to_compact(self, size: u64) -> u64 {
         let needed = size.saturating_add(self.reserve(size) / 4 * 3 + self.unit / 4);
         self.free.map_or(0, |free| needed.saturating_sub(free))
     }
 
-    /// Returns whether the log must not grow until a checkpoint of `size` bytes has written its last
-    /// `left` bytes. This comes before the checkpoint [has to end](Self::can_finish).
-    #[must_use]
-    pub fn pauses_log(self, size: u64, left: u64) -> bool {
-        let needed = left.saturating_add(self.margin(size) / 4 * 3);
-        self.free.is_some_and(|free| free < needed)
-    }
-
     /// Returns whether a copy of `size` bytes may go on with its last `left` bytes. This asks for
     /// less than [`fits`](Self::fits), so that a few other writes do not end the copy.
     #[must_use]
     pub fn can_finish(self, size: u64, left: u64) -> bool {
-        let needed = left.saturating_add(self.reserve(size) / 2);
+        let needed = left.saturating_add(self.reserve(size) / 4);
         self.free.is_none_or(|free| needed <= free)
     }
 }

@@ -95,7 +95,7 @@ impl Shard<'_> {
         }
         match self.entities.claim(key) {
             Claim::Submitted | Claim::Internal if self.allowance >= Allowance::Overwrites => Ok(()),
-            claim => Err(claim),
+            claim @ (Claim::Waiting | Claim::Submitted | Claim::Internal) => Err(claim),
         }
     }
 }

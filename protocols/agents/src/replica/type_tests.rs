@@ -106,7 +106,7 @@ fn env(directory: &Directory, group: usize, now: Instant, format: Format) -> Rep
         observes: false,
         generation: 0,
         kept: 1 << 18,
-        pauses_log: false,
+        pause: Default::default(),
         window: 1 << 18,
         bounds: crate::bounds::Bounds {
             high_water: 1 << 20,

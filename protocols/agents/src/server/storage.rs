@@ -132,7 +132,10 @@ impl Storage {
         if let Some(through) = through {
             cx.discard(LOG, through);
             let kept = self.journal.len();
-            groups.space.budget.note_discard(room, kept, before);
+            groups
+                .space
+                .budget
+                .note_discard(cx.now(), room, kept, before);
         }
         if self.working.values().any(|end| *end <= next) {
             self.schedule_work(cx);

@@ -10,18 +10,21 @@ struct Server {
     state: u64,
     files: u64,
     logged: u64,
+    /// How much faster than the log a checkpoint is written.
+    pace: u64,
     /// The bytes that the open checkpoint has yet to write, and the files that it replaces.
     checkpoint: Option<(u64, u64)>,
 }
 
 impl Server {
-    fn new(size: u64) -> Self {
+    fn new(size: u64, pace: u64) -> Self {
         Self {
             budget: Budget::default(),
             size,
             state: 0,
             files: 0,
             logged: 0,
+            pace,
             checkpoint: None,
         }
     }
@@ -41,32 +44,45 @@ impl Server {
             if left > step {
                 self.checkpoint = Some((left - step, replaced));
             } else {
-                self.budget.note_discard(self.room(), 0, 1);
+                self.budget.note_discard(Instant::ZERO, self.room(), 0, 1);
                 self.files -= replaced;
             }
         }
         let room = self.room();
-        self.budget.measure(room, self.files, true);
-        if self.checkpoint.is_none() && self.budget.begin_compaction(room, self.state, self.logged) {
+        self.budget.measure(Instant::ZERO, room, self.files, true);
+        let budget = &mut self.budget;
+        if self.checkpoint.is_none()
+            && budget.begin_compaction(room, self.state, self.logged, || false)
+        {
             self.checkpoint = Some((self.state, self.files));
         }
     }
 
     /// Returns whether the write is admitted.
     fn write(&mut self, added: u64, freed: u64) -> bool {
-        self.maintain(8 * added.max(1 << 10));
+        self.maintain(self.pace * added.max(1 << 10));
+        while let Some((left, _)) = self.checkpoint
+            && self
+                .budget
+                .pause(self.room(), self.state, self.logged, left)
+                != Pause::Nothing
+        {
+            self.maintain(UNIT);
+        }
         let freed = freed.min(self.state);
         let size = WriteSize {
             added: added as usize,
             freed: freed as usize,
         };
         let is_compacting = self.checkpoint.is_some();
-        let (allowance, _) = self.budget.allowance(self.room(), self.state, is_compacting);
+        let (allowance, _) = self
+            .budget
+            .allowance(self.room(), self.state, is_compacting);
         let is_admitted = size.needs(0) <= allowance;
         if is_admitted {
             self.state = self.state + added - freed;
             self.files += added + 20;
-            self.logged += 1;
+            self.logged += added + 20;
         }
         is_admitted
     }
@@ -78,10 +94,11 @@ proptest! {
     #[test]
     fn only_growth_is_refused_and_it_resumes_after_deletes(
         size in 8 * UNIT..400 * UNIT,
+        pace in 1..10_u64,
         value in 50_000..UNIT,
         deleted in proptest::collection::vec(0..=100_u64, 4),
     ) {
-        let mut server = Server::new(size);
+        let mut server = Server::new(size, pace);
         for percent in deleted {
             while server.write(value, 0) {}
             let full = server.state;
@@ -104,7 +121,7 @@ proptest! {
 
 #[test]
 fn other_files_leave_room_for_deletes_and_then_for_nothing() {
-    let mut server = Server::new(100 * UNIT);
+    let mut server = Server::new(100 * UNIT, 8);
     while server.state < 20 * UNIT {
         assert!(server.write(UNIT, 0));
     }

@@ -9,6 +9,7 @@ use crate::table::{Group, Sizes, Table};
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
+use chatroom_consensus::Pause;
 use chatroom_replica::budget::{Allowance, Budget, Shortage};
 use chatroom_replica::room::Room;
 
@@ -36,8 +37,7 @@ pub(crate) struct DiskSpace {
     missing: u64,
     /// Whether all servers have so much room that no write needs to be checked.
     pub(crate) is_plenty: bool,
-    /// Whether the logs must not grow, because the open checkpoints need the rest of the disk.
-    pub(super) pauses_log: bool,
+    pub(super) pause: Pause,
     pub(crate) bug: Option<SpaceBug>,
 }
 
@@ -48,7 +48,7 @@ impl Default for DiskSpace {
             allowance: Allowance::UNLIMITED,
             missing: 0,
             is_plenty: true,
-            pauses_log: false,
+            pause: Pause::Nothing,
             bug: None,
         }
     }
@@ -93,8 +93,9 @@ impl Groups {
         let state = self.state_size_for(room, journal);
         let may_begin = !journal.is_compacting() && !self.space.injects(SpaceBug::CompactsLate);
         let budget = &mut self.space.budget;
-        budget.measure(room, journal.size() as u64, cx.unsaved() == 0);
-        may_begin && budget.begin_compaction(room, state, journal.logged)
+        budget.measure(cx.now(), room, journal.size() as u64, cx.unsaved() == 0);
+        may_begin
+            && budget.begin_compaction(room, state, journal.logged, || !journal.oldest().is_empty())
     }
 
     /// Decides which writes this server's disk has room for, and whether the logs must pause.
@@ -109,12 +110,14 @@ impl Groups {
         let is_compacting = journal.is_compacting() || self.space.budget.is_freeing();
         let (mut allowance, missing) = self.space.budget.allowance(room, state, is_compacting);
         let plenty = Allowance::plenty(room.unit);
-        let mut pauses_log = false;
+        let mut pause = Pause::Nothing;
         if allowance < plenty {
             let mut replicas = self.replicas.iter().flatten();
             let open = replicas.clone().map(|replica| replica.checkpoint_left());
             let left = open.sum::<u64>() + self.size_below(journal, journal.crowded);
-            pauses_log = is_compacting && room.pauses_log(state, left);
+            if is_compacting {
+                pause = self.space.budget.pause(room, state, journal.logged, left);
+            }
             // Servers that share a disk take turns, and must not use up the room for that meanwhile.
             if replicas.any(|replica| replica.checkpoint_waits_for_room()) {
                 allowance = allowance.min(Allowance::Deletes);
@@ -123,11 +126,11 @@ impl Groups {
         if self.space.injects(SpaceBug::AdmitsGrowth) {
             allowance = Allowance::UNLIMITED;
         }
-        if core::mem::replace(&mut self.space.pauses_log, pauses_log) != pauses_log {
+        if core::mem::replace(&mut self.space.pause, pause) != pause {
             self.dirty.extend(self.owners.values());
         }
-        if missing > 0 {
-            // Nothing else would notice that other files are gone.
+        if missing > 0 || allowance < plenty && self.space.budget.is_freeing() {
+            // Nothing else would notice that files are gone.
             self.timers.request_tick(cx.now());
         }
         self.space.allowance = allowance;
