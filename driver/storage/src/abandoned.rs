@@ -62,10 +62,10 @@ impl AbandonedRecords {
         &self,
         volume: &Volume,
         records: &Range<u64>,
-        file: &[u8],
+        file: Vec<u8>,
     ) -> Option<Vec<u8>> {
-        let mut scan = Scan::new(file).ok()?;
-        let mut batch = Vec::new();
+        let mut scan = Scan::new(&file).ok()?;
+        let mut batch = Vec::with_capacity(file.len());
         while let Some(record) = scan.next().ok()? {
             let bytes = if self.numbers.contains(&record.number) {
                 LOG_BARRIER
@@ -77,7 +77,9 @@ impl AbandonedRecords {
         if (scan.header().first..scan.number()) != *records {
             return None;
         }
-        let mut copy = Vec::new();
+        // The copy reuses the file's memory, or a start after a crash would need a segment more.
+        let mut copy = file;
+        copy.clear();
         encode_header(volume, records.start, &mut copy);
         encode_batch(1, &batch, &mut copy);
         Some(copy)

@@ -495,7 +495,7 @@ impl<D: Disk> Store<D> {
         while let Some((at, records)) = log.abandoned.next_segment(&log.segments, room) {
             let name = segment_name(volume, records.start);
             let file = self.disk.read(&name).map_err(Error::Disk)?;
-            match log.abandoned.copy(volume, &records, &file) {
+            match log.abandoned.copy(volume, &records, file) {
                 Some(copy) if copy.len() as u64 > room => {
                     log.abandoned.postpone(records.start, copy.len() as u64);
                 }
