@@ -23,11 +23,21 @@ impl dyn AnyAgent {
     pub(crate) fn extension(&self) -> Option<&impl BucketExtension> {
         (self as &dyn Any).downcast_ref::<Entities>()
     }
+
+    pub(crate) fn extension_mut(&mut self) -> Option<&mut impl BucketExtension> {
+        (self as &mut dyn Any).downcast_mut::<Entities>()
+    }
 }
 
 impl AgentType {
     pub(crate) fn is_store(&self) -> bool {
         self.is::<Store>()
+    }
+
+    /// Returns whether the handler is this crate's, so that every program replays a log alike. A
+    /// program may register the store as a type of its own.
+    pub(crate) fn has_built_in_handler(&self) -> bool {
+        self.is_built_in || self.is_store()
     }
 
     pub(crate) fn extension(&self) -> Option<&impl Extension> {

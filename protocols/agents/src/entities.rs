@@ -251,6 +251,15 @@ impl Entities {
         turn.reply(result);
         Ok(())
     }
+
+    /// Reads what precedes the records in a snapshot.
+    fn read_header(&mut self, from: &mut &[u8]) -> Option<()> {
+        from.byte().filter(|version| *version == SNAPSHOT_VERSION)?;
+        self.last_number = from.number()?;
+        self.event_floor = from.number()?;
+        self.alarms = from.numbers()?;
+        Some(())
+    }
 }
 
 impl Agent for Entities {
@@ -288,10 +297,7 @@ impl Agent for Entities {
     fn restore_part(&mut self, snapshot: &[u8], at: usize, size: usize) -> Option<usize> {
         let mut rest = snapshot.get(at..)?;
         if at == 0 {
-            rest.byte().filter(|version| *version == SNAPSHOT_VERSION)?;
-            self.last_number = rest.number()?;
-            self.event_floor = rest.number()?;
-            self.alarms = rest.numbers()?;
+            self.read_header(&mut rest)?;
         }
         self.records.read_part(&mut rest, size)?;
         if rest.is_empty() {

@@ -92,6 +92,10 @@ pub(crate) trait BucketExtension {
     /// Returns how many bytes count against the shard's quota.
     fn quota_used(&self) -> usize;
 
+    /// Restores what one call of [`snapshot_part`](crate::Agent::snapshot_part) has written, or
+    /// returns `None` if it is invalid.
+    fn restore_streamed(&mut self, part: &[u8], is_first: bool, is_last: bool) -> Option<()>;
+
     /// Returns whether a restore would overwrite any data.
     fn has_data(&self) -> bool;
 

@@ -115,6 +115,17 @@ impl BucketExtension for Entities {
         self.used()
     }
 
+    fn restore_streamed(&mut self, mut part: &[u8], is_first: bool, is_last: bool) -> Option<()> {
+        if is_first {
+            self.read_header(&mut part)?;
+        }
+        self.records.read_part(&mut part, usize::MAX)?;
+        if is_last {
+            self.inject_lost_mailboxes();
+        }
+        Some(())
+    }
+
     fn has_data(&self) -> bool {
         // Subscribers reconnect by themselves, and their polls must not prevent a restore.
         self.has_had_calls()

@@ -217,7 +217,7 @@ impl Replica {
     }
 
     /// Restores the state from the chunks of a checkpoint, and returns whether they are valid. For
-    /// a key-value store, each chunk is freed once it is read. Other agent types may panic in
+    /// a built-in type, each chunk is freed once it is read. Users' agent types may panic in
     /// `restore`, and the server then needs the chunks to keep the replica's data.
     pub(crate) fn restore(
         &mut self,
@@ -229,6 +229,7 @@ impl Replica {
         let mut restoring = Restoring::default();
         let count = chunks.len();
         let size = chunks.iter().map(Vec::len).sum();
+        let mut frees_chunks = false;
         for (number, chunk) in (1..).zip(chunks) {
             restoring.push(chunk, number == count);
             let begun = scope.require("default", || restoring.begin(env))?;
@@ -244,16 +245,17 @@ impl Replica {
                     self.stop(env, 0, Stop::MissingType { name }, outputs);
                     return Ok(true);
                 };
-                if kind.is_store() {
-                    *chunk = Vec::new();
-                }
+                frees_chunks = kind.has_built_in_handler();
             }
-            if begun.is_none()
-                || scope
-                    .require("restore", || restoring.advance(env, usize::MAX))?
-                    .is_none()
-            {
+            if begun.is_none() {
                 return Ok(false);
+            }
+            match scope.require("restore", || restoring.advance(env, usize::MAX)) {
+                Ok(Some(_)) if frees_chunks => *chunk = Vec::new(),
+                Ok(Some(_)) => {}
+                // A parked replica would write what is left of its chunks as its checkpoint.
+                Err(reason) if !frees_chunks => return Err(reason),
+                Ok(None) | Err(_) => return Ok(false),
             }
         }
         let Some((header, state)) = restoring.finish() else {

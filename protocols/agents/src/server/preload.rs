@@ -1,21 +1,21 @@
-//! Restores the replicas of key-value stores while the journal is still being read at startup.
+//! Restores the replicas of built-in agent types while the journal is still being read at startup.
 //!
 //! The journal can be four times as large as the states, so buffering it would take much memory.
-//! Instead, a store's replica is created as soon as its checkpoint and a table have been read, and
-//! applies each later record immediately. A later checkpoint of a slot that the replica has reached
-//! adds nothing, and is skipped.
+//! Instead, a replica is created as soon as its checkpoint and a table have been read, and applies
+//! each later record immediately. A later checkpoint of a slot that the replica has reached adds
+//! nothing, and is skipped.
 //!
-//! Other agent types wait for the end of the journal. Their handlers may have changed, and must not
+//! Users' agent types wait for the end of the journal. Their handlers may have changed, and must not
 //! run on a log that a later checkpoint replaces.
 
 use super::groups::{Groups, owner};
 use super::peers::Peers;
-use super::storage::TABLE_RECORD;
+use super::storage::{DISK, TABLE_RECORD};
 use crate::directory::Directory;
 use crate::event::AgentsEvent;
 use crate::journal::{Journal, Owner, Progress, Recovered, Recovery};
 use crate::replica::{Outputs, Replica, ReplicaEnv, slot_of_snapshot};
-use crate::state::Stop;
+use crate::state::{Garbage, Stop};
 use crate::table::Table;
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
@@ -28,8 +28,8 @@ pub(super) struct Preload {
     pub(super) recovery: Recovery,
     /// The last table that was read.
     directory: Arc<Directory>,
-    /// The group index of each local replica of a store in that table.
-    stores: BTreeMap<Owner, usize>,
+    /// The group index of each local replica in that table that can be restored early.
+    eligible: BTreeMap<Owner, usize>,
     replicas: BTreeMap<Owner, Preloaded>,
 }
 
@@ -55,15 +55,15 @@ impl Preload {
         match progress {
             Progress::Checkpoint if owner == TABLE_RECORD => {
                 self.preload_table(groups, peers);
-                for owner in self.stores.keys().copied().collect::<Vec<_>>() {
-                    self.preload_store(groups, peers, journal, owner);
+                for owner in self.eligible.keys().copied().collect::<Vec<_>>() {
+                    self.preload_replica(groups, peers, journal, owner);
                 }
             }
             Progress::Checkpoint => {
                 self.replicas.remove(&owner);
-                self.preload_store(groups, peers, journal, owner);
+                self.preload_replica(groups, peers, journal, owner);
             }
-            Progress::Record => self.preload_store(groups, peers, journal, owner),
+            Progress::Record => self.preload_replica(groups, peers, journal, owner),
             Progress::FirstChunk => {
                 if let Some(Preloaded {
                     replica,
@@ -71,7 +71,7 @@ impl Preload {
                     ..
                 }) = self.replicas.get(&owner)
                     && replica.stopped().is_none()
-                    && self.stores.contains_key(&owner)
+                    && self.eligible.contains_key(&owner)
                     && let Some(recovered) = self.recovery.groups.get_mut(&owner)
                 {
                     recovered.skip_checkpoint_if(|chunk| {
@@ -108,7 +108,7 @@ impl Preload {
     }
 
     fn preload_table(&mut self, groups: &mut Groups, peers: &mut Peers) {
-        self.stores.clear();
+        self.eligible.clear();
         // An unusable table is reported at the end of the journal, if it is the last.
         let Some(directory) = Table::read(&self.recovery.groups[&TABLE_RECORD].chunks.concat())
             .and_then(|table| Directory::new(table.into(), &groups.setup.file.types).ok())
@@ -119,25 +119,31 @@ impl Preload {
         for preloaded in self.replicas.values_mut() {
             preloaded.replica.add_servers(peers.count());
         }
-        let stores = (0..directory.groups.len()).filter(|group| {
-            let agent = directory.agent_of(*group);
-            agent.kind.is_store() && agent.durable && !agent.is_suspended
-        });
-        self.stores = stores
+        let mut local: BTreeMap<_, _> = (0..directory.groups.len())
             .filter_map(|group| Some((owner(&directory, group, groups.setup.id)?, group)))
             .collect();
+        // A table precedes the records of the replicas that it adds, so all others were deleted.
+        self.replicas.retain(|owner, _| local.contains_key(owner));
+        self.recovery
+            .groups
+            .retain(|owner, _| matches!(*owner, DISK | TABLE_RECORD) || local.contains_key(owner));
+        local.retain(|_, group| {
+            let agent = directory.agent_of(*group);
+            agent.kind.has_built_in_handler() && agent.durable && !agent.is_suspended
+        });
+        self.eligible = local;
         self.directory = Arc::new(directory);
     }
 
-    /// Restores and applies what has been read of a replica, if the replica belongs to a store.
-    fn preload_store(
+    /// Restores and applies what has been read of a replica, if the replica is eligible.
+    fn preload_replica(
         &mut self,
         groups: &Groups,
         peers: &Peers,
         journal: &mut Journal,
         owner: Owner,
     ) {
-        let Some(&group) = self.stores.get(&owner) else {
+        let Some(&group) = self.eligible.get(&owner) else {
             return;
         };
         let directory = Arc::clone(&self.directory);
@@ -158,7 +164,7 @@ impl Preload {
         let mut outputs = Outputs::default();
         if let Some(mut replica) = new {
             let Ok(is_valid) = replica.restore(env, &mut recovered.chunks, &mut outputs) else {
-                self.stores.remove(&owner);
+                self.eligible.remove(&owner);
                 return;
             };
             self.replicas.insert(
@@ -184,6 +190,8 @@ impl Preload {
             replica.replay(env, &mut outputs);
             outputs.answers.clear();
         }
+        // No client waits yet, so there is no need to free this in steps.
+        *replica.garbage() = Garbage::default();
         journal.count_messages(replica.take_message_count());
         events.extend(
             outputs

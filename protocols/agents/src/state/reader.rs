@@ -2,6 +2,7 @@
 
 use super::{Garbage, State};
 use crate::codec::Read;
+use crate::extension::BucketExtension;
 use crate::types::Store;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -69,7 +70,7 @@ pub(crate) struct StreamReader {
 #[derive(Debug)]
 enum Step {
     Start,
-    /// A key-value store restores each part as it comes.
+    /// A key-value store or an extension restores each part as it comes.
     Streaming,
     /// [`restore_part`](crate::Agent::restore_part) needs all of a bucket's snapshot.
     Collecting(Vec<u8>),
@@ -106,9 +107,11 @@ impl StreamReader {
                     return Some(false);
                 };
                 *input = rest;
-                let store = bucket.agent_as_mut::<Store>();
-                if let Step::Start = self.step {
-                    self.step = if store.is_some() && KeyValue::is_streamable(part) {
+                let is_first = matches!(self.step, Step::Start);
+                if is_first {
+                    let streams = bucket.agent.extension().is_some()
+                        || bucket.agent_as::<Store>().is_some() && KeyValue::is_streamable(part);
+                    self.step = if streams {
                         Step::Streaming
                     } else {
                         Step::Collecting(Vec::new())
@@ -124,8 +127,13 @@ impl StreamReader {
                     }
                     continue;
                 }
-                if store?.key_value_mut().restore_blocks(part)? != (part.len(), is_last) {
-                    return None;
+                if let Some(extension) = bucket.agent_mut().extension_mut() {
+                    extension.restore_streamed(part, is_first, is_last)?;
+                } else {
+                    let store = bucket.agent_as_mut::<Store>()?.key_value_mut();
+                    if store.restore_blocks(part)? != (part.len(), is_last) {
+                        return None;
+                    }
                 }
                 size = size.saturating_sub(part.len());
                 is_last
