@@ -31,7 +31,7 @@ macro_rules! protocols {
 
             /// A replicated key-value store: put, get, cas, delete and scan.
             Kv: "kv", Paxos<Sessions<KeyValue>>, ["durability", "members", "state"],
-                replicated::<Sessions<KeyValue>>, replicated::<Store>;
+                replicated::<Sessions<KeyValue>>, store;
 
             /// The agents (replicated services) that the grid file defines. The default if it
             /// defines any.

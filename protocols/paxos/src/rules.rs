@@ -71,4 +71,8 @@ chatroom_core::defects! {
     ChangedAtOnce "changed-at-once",
     /// A leader proposes to new members without promises from a majority of them.
     NewMembersUnasked "new-members-unasked",
+    /// No write is refused for lack of disk space.
+    GrowthAdmitted "growth-admitted",
+    /// The log is not compacted early on a small disk.
+    CompactedLate "compacted-late",
 }

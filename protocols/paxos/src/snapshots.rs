@@ -15,7 +15,7 @@ use crate::journal;
 use crate::message::{Message, PaxosMessage};
 use crate::past_index::{self, ChecksumRecord};
 use crate::record::Record;
-use crate::rules::Rules;
+use crate::rules::{Defect, Rules};
 use crate::space::Space;
 use crate::state::State;
 use crate::{Cx, LOG, Paxos, SNAPSHOT, SUM};
@@ -265,7 +265,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         let size = self.snapshot_size();
         let is_due = compaction.is_due(self.snapshots.size(), self.snapshots.since);
         let Space { budget, logged, .. } = &mut self.space;
-        if !budget.begin_compaction(room, size, *logged, || is_due) && !is_due {
+        let is_crowded = budget.begin_compaction(room, size, *logged, || is_due);
+        if !is_due && (!is_crowded || self.rules.breaks(Defect::CompactedLate)) {
             return;
         }
         if room.missing_to_compact(size) > 0 {

@@ -1,7 +1,7 @@
 //! Keeps the disk from filling up, by the rules of [`chatroom_replica::budget`].
 
 use crate::message::Message;
-use crate::rules::Rules;
+use crate::rules::{Defect, Rules};
 use crate::{Cx, Paxos};
 use alloc::collections::BTreeMap;
 use chatroom_replica::budget::{Allowance, Budget, Shortage};
@@ -58,6 +58,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         self.space.of_group.is_none_or(|allowance| {
             let size = self.state.machine.write_size(command);
             size.needs(self.requests.size()) <= allowance
+                || self.rules.breaks(Defect::GrowthAdmitted)
         })
     }
 

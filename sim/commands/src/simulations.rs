@@ -17,6 +17,7 @@ use chatroom_worlds::chain::{self, ChainServers};
 use chatroom_worlds::chat::{self, ChatServers, Explored, broken_servers, server};
 use chatroom_worlds::commit;
 use chatroom_worlds::kv::Store;
+use chatroom_worlds::kv::small_disks::WithSmallDisks;
 use chatroom_worlds::paxos::{self, ChatRoom, OrderedChat, Servers, Service};
 use clap::ValueEnum;
 use clap::builder::PossibleValue;
@@ -173,6 +174,13 @@ fn replicated<S: Service>(bug: Option<InjectedBug>, _: Option<CommitBy>) -> Simu
     }
 }
 
+fn store(bug: Option<InjectedBug>, by: Option<CommitBy>) -> Simulation {
+    Simulation {
+        servers: Box::new(WithSmallDisks(Servers::<Store>::new(paxos_bug(bug)))),
+        ..replicated::<Store>(bug, by)
+    }
+}
+
 /// The lab's chat room, which the explorer supports too.
 fn chat_room(bug: Option<InjectedBug>, by: Option<CommitBy>) -> Simulation {
     Simulation {
@@ -206,10 +214,10 @@ fn agents(bug: Option<InjectedBug>, _: Option<CommitBy>) -> Simulation {
 
 fn entities(bug: Option<InjectedBug>) -> Simulation {
     Simulation {
-        servers: Box::new(match bug {
+        servers: Box::new(WithSmallDisks(match bug {
             Some(InjectedBug::Entities(servers)) => servers,
             _ => EntityServers::default(),
-        }),
+        })),
         #[cfg(unix)]
         driven: None,
         model: None,

@@ -3,7 +3,7 @@
 use crate::effect::BACKGROUND_TASK_TYPE;
 use crate::feed::FEED;
 use chatroom_agents::flaws::{Defect, Flawed, Options};
-use chatroom_agents::{AgentSpec, AgentType, Agents, Composition};
+use chatroom_agents::{AgentSpec, AgentType, Agents, Composition, SpaceBug};
 use chatroom_core::{Config, Node};
 use chatroom_replica::units::parse_size;
 use chatroom_sim::engine::{Spawn, World};
@@ -93,8 +93,7 @@ pub(crate) struct Grid {
     /// An injected bug of the servers, below the entities.
     pub(crate) defect: Option<Defect>,
     pub(crate) scrubs: bool,
-    /// An injected bug: the servers copy their state whether or not it fits on the disk.
-    pub(crate) ignores_free_space: bool,
+    pub(crate) space_bug: Option<SpaceBug>,
     high_water: usize,
 }
 
@@ -160,7 +159,7 @@ impl Grid {
             feed: None,
             defect: None,
             scrubs: false,
-            ignores_free_space: false,
+            space_bug: None,
             high_water: HIGH_WATER.get(plan)? as usize,
         })
     }
@@ -215,8 +214,8 @@ impl World for Grid {
     fn spawn(&self, args: &Spawn) -> Node<Agents> {
         let mut node = Node::new(self.config(args, self.composition.clone()))
             .expect("the configuration has been checked");
-        if self.ignores_free_space {
-            node = node.with_injected_bug(Agents::ignore_free_space);
+        if let Some(bug) = self.space_bug {
+            node = node.with_injected_bug(|server: &mut Agents| server.inject_space_bug(bug));
         }
         if self.scrubs {
             node

@@ -41,7 +41,8 @@
 //!   pending through 15 s in which no call starts. After 5 s an operator lifts the quota, but only
 //!   if stored data may fill a shard: a backlog must drain by itself. Clocks are not advanced
 //!   beyond a date that has come, so a late one violates this too.
-//! - `disk-space`: No rewrite of files fills a disk.
+//! - `disk-space`: No rewrite of files fills a disk. The scenario with
+//!   [small disks](chatroom_classic_worlds::kv::small_disks) has further properties.
 //! - `protocol`, `healthy`: Replies are well-formed. No replica stops, panics or fails to read a
 //!   snapshot.
 //!
@@ -57,12 +58,13 @@ mod fields;
 mod oracle;
 mod plans;
 mod quota;
+mod small_disks;
 
 use crate::directive::Directive;
 use crate::grid::{Grid, HAS_FEED, SCRUBS};
 use crate::simulation::{Detail, Outcome, simulate};
 use chatroom_agents::flaws::{Defect, ENTITY_BUGS};
-use chatroom_agents::{AgentSpec, Composition, entity_type, types};
+use chatroom_agents::{AgentSpec, Composition, SpaceBug, entity_type, types};
 use chatroom_sim::generate::Profile;
 use chatroom_sim::observer::Violation;
 use chatroom_sim::plan::{Change, Plan, PlanError, fault};
@@ -111,7 +113,11 @@ const DEFECTS: [(&str, Defect); 2] = [
     ("cut-link-stops-calls", Defect::NoTunnels),
     ("denies-new-type", Defect::StaleDenial),
 ];
-const IGNORES_FREE_SPACE: &str = "ignores-free-space";
+const SPACE_BUGS: [(&str, SpaceBug); 3] = [
+    ("ignores-free-space", SpaceBug::IgnoresFreeSpace),
+    ("admits-growth", SpaceBug::AdmitsGrowth),
+    ("compacts-late", SpaceBug::CompactsLate),
+];
 
 /// Servers with entities, as a system under test. They run a built-in application whose handlers
 /// have other effects in each run, and are checked only by what their clients and workers see.
@@ -125,7 +131,9 @@ impl EntityServers {
     pub fn injected_bugs() -> impl Iterator<Item = &'static str> {
         let of_entities = ENTITY_BUGS.iter().map(|(name, _)| *name);
         let defects = DEFECTS.map(|(name, _)| name);
-        of_entities.chain(defects).chain([IGNORES_FREE_SPACE])
+        of_entities
+            .chain(defects)
+            .chain(SPACE_BUGS.map(|(name, _)| name))
     }
 
     /// Returns servers with the injected bug of this name, if there is one.
@@ -140,7 +148,7 @@ impl EntityServers {
         Some(*bug)
     }
 
-    fn run(self, plan: &Plan, detail: Detail) -> Result<Outcome, PlanError> {
+    fn grid(self, plan: &Plan) -> Result<Grid, PlanError> {
         let entity_type = self.bug_among(ENTITY_BUGS).unwrap_or_else(entity_type);
         let entity = |kind| AgentSpec {
             routes: [(STORE.into(), vec![STORE.into()])].into(),
@@ -155,13 +163,18 @@ impl EntityServers {
         };
         let mut grid = Grid::new(plan, &base, entity_type, &exerciser::kinds(plan)?)?;
         grid.defect = self.bug_among(&DEFECTS);
-        grid.ignores_free_space = self.bug == Some(IGNORES_FREE_SPACE);
+        grid.space_bug = self.bug_among(&SPACE_BUGS);
         grid.scrubs = SCRUBS.get(plan)? == 1 && self.bug.is_none();
         if HAS_FEED.get(plan)? == 1 {
             let mut steps = Directive::all(plan);
             let first = steps.find(|step| matches!(step, Directive::Add | Directive::Remove));
             grid.add_feed(plan.hosts, first != Some(Directive::Add));
         }
+        Ok(grid)
+    }
+
+    fn run(self, plan: &Plan, detail: Detail) -> Result<Outcome, PlanError> {
+        let grid = self.grid(plan)?;
         check_majority(plan)?;
         let mut exerciser = Exerciser::new(plan)?;
         let mut outcome = simulate(plan, &grid, &mut exerciser, detail)?;

@@ -18,6 +18,8 @@ mod leases;
 mod linear;
 mod losses;
 mod replies;
+#[doc(hidden)]
+pub mod small_disks;
 
 pub use changes::WATCH;
 pub use checker::{Judge, LINEARIZABLE, ONCE};
