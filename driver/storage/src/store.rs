@@ -263,7 +263,9 @@ impl<D: Disk> Store<D> {
     }
 
     fn is_nearly_full(&self) -> bool {
-        let wanted = self.segment.saturating_mul(MIN_FREE_SEGMENTS);
+        // A batch can be much larger than a tiny segment.
+        let segment = self.segment.max(MIN_SEGMENT_SIZE);
+        let wanted = segment.saturating_mul(MIN_FREE_SEGMENTS);
         self.free_space.is_some_and(|free| free < wanted)
     }
 
