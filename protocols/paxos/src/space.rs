@@ -57,7 +57,9 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     pub(crate) fn has_disk_space_for(&self, command: &[u8]) -> bool {
         self.space.of_group.is_none_or(|allowance| {
             let size = self.state.machine.write_size(command);
-            size.needs(self.requests.size()) <= allowance
+            // Each server may have admitted as much as this one, and none knows of the others'.
+            let servers = self.state.memberships.latest().ids().count();
+            size.needs(servers * (self.requests.size() + size.added)) <= allowance
                 || self.rules.breaks(Defect::GrowthAdmitted)
         })
     }

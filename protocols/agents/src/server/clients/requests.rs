@@ -280,7 +280,9 @@ impl Clients<'_> {
             Some(store) => store.key_value().size_of_request(message),
             None => KeyValue::default().size_of_request(message),
         };
-        let needed = size.needs(self.tracker.backlog(address.agent));
+        // Each server may have admitted as much as this one, and none knows of the others'.
+        let servers = self.groups.directory.group(group).voters.len();
+        let needed = size.needs(servers * (self.tracker.backlog(address.agent) + size.added));
         if needed > self.groups.allowance(self.peers, group) {
             return Err((ErrorCode::Full, refusal_for_disk(KeyValue::FULL)));
         }
