@@ -652,6 +652,11 @@ impl Replica {
         self.proposals.format = env.format;
         self.proposals.bounds = Some(env.bounds);
         self.proposals.expire_pause(now);
+        if self.is_stored
+            && let Some(consensus) = self.consensus()
+        {
+            consensus.set_credit(env.credit);
+        }
         self.schedule_download(env, outputs);
         // A new leader must know that it is one, and have applied all decisions, before it makes a
         // value.
@@ -671,9 +676,6 @@ impl Replica {
                 }
                 Log::Decided(consensus) => {
                     consensus.quorums_mut().is_stopped = self.repair.is_some();
-                    if self.is_stored {
-                        consensus.pause_log(env.pause);
-                    }
                     consensus.update_candidacy(now);
                     if consensus.has_settled() {
                         proposals.open(state);

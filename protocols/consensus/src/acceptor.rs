@@ -2,6 +2,7 @@
 //! durable.
 
 use crate::ballot::Ballot;
+use crate::consensus::spend;
 use crate::log::Log;
 use crate::output::{Message, Outbox, Output, Record};
 use crate::value::Value;
@@ -23,9 +24,11 @@ pub(crate) struct Acceptor<V> {
     /// For each record that is not durable yet, in order, the reply to send once it is. The caller
     /// bounds this queue by setting [`is_full`](Self::is_full).
     unsynced: VecDeque<Option<Answer>>,
-    /// Whether the disk's write backlog is at its limit, or the log is paused. New proposals are
-    /// ignored meanwhile, and the leader resends them.
+    /// Whether the disk's write backlog is at its limit. New proposals are ignored meanwhile, and
+    /// the leader resends them.
     pub(crate) is_full: bool,
+    /// See [`Credit::storing`](crate::Credit::storing). Without any, proposals are ignored too.
+    pub(crate) credit: u64,
 }
 
 /// An answer that waits until a record is durable.
@@ -70,6 +73,13 @@ impl Answer {
 }
 
 impl<V: Value> Acceptor<V> {
+    pub(crate) fn new() -> Self {
+        Self {
+            credit: u64::MAX,
+            ..Self::default()
+        }
+    }
+
     pub(crate) fn check_invariants(&self, log: &Log<V>) {
         let promised = self.promised;
         for (&slot, &(ballot, _)) in &self.accepted {
@@ -207,7 +217,8 @@ impl<V: Value> Acceptor<V> {
             if !self.unsynced.contains(&Some(answer)) {
                 self.answer(out, log, answer);
             }
-        } else if !self.is_full {
+        } else if !self.is_full && self.credit > 0 {
+            spend(&mut self.credit, value.size());
             self.promised = ballot;
             let record = Record::Accepted(slot, ballot, value.clone());
             self.accepted.insert(slot, (ballot, value));
@@ -273,6 +284,7 @@ impl<V: Value> Acceptor<V> {
     pub(crate) fn close(&mut self, out: &mut Outbox<V>, slot: u64, value: &V) {
         let accepted = self.accepted.remove(&slot);
         if accepted.is_none_or(|(_, accepted)| accepted != *value) {
+            spend(&mut self.credit, value.size());
             self.store(out, Record::Learned(slot, value.clone()), None);
         }
     }

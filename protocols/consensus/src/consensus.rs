@@ -52,16 +52,40 @@ pub struct Config<Q> {
     pub pause: Duration,
 }
 
-/// What a server holds back while a checkpoint needs the rest of its disk.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub enum Pause {
-    /// The log grows as usual.
-    #[default]
-    Nothing,
-    /// It proposes no values.
-    Proposing,
-    /// It neither proposes, accepts nor learns values.
-    Everything,
+/// How many more bytes a log may take, while a checkpoint needs the rest of its disk. A value may
+/// exceed what is left, unless that is nothing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Credit {
+    /// For the values that the server proposes.
+    pub proposing: u64,
+    /// For those that it accepts or learns. A follower that drops values falls behind, so this should
+    /// last longer.
+    pub storing: u64,
+}
+
+impl Credit {
+    /// The credit of a log whose disk has room.
+    pub const UNLIMITED: Self = Self {
+        proposing: u64::MAX,
+        storing: u64::MAX,
+    };
+
+    /// Returns what is left after `bytes` of other records.
+    #[must_use]
+    pub const fn less(self, bytes: u64) -> Self {
+        Self {
+            proposing: self.proposing.saturating_sub(bytes),
+            storing: self.storing.saturating_sub(bytes),
+        }
+    }
+}
+
+/// Takes a value's size out of a credit. An unlimited one stays so, or the model checker would tell
+/// equal states apart.
+pub(crate) const fn spend(credit: &mut u64, bytes: usize) {
+    if *credit != u64::MAX {
+        *credit = credit.saturating_sub(bytes as u64);
+    }
 }
 
 /// The latency and health of a server's disk. A server without a disk uses the default.
@@ -91,7 +115,8 @@ pub struct Consensus<V, Q> {
     disk: Disk,
     /// Whether housekeeping proposals are suppressed: see [`reserve`](Self::reserve).
     is_reserved: bool,
-    pause_of_log: Pause,
+    /// See [`Credit::proposing`].
+    credit: u64,
     /// The first undecided slot at the last tick, to detect a stall.
     last_frontier: u64,
     out: Outbox<V>,
@@ -110,7 +135,7 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
                 peers: vec![Peer::default(); config.servers as usize],
             },
             next: 0,
-            acceptor: Acceptor::default(),
+            acceptor: Acceptor::new(),
             log: Log::default(),
             learner: Learner::default(),
             election: Election::default(),
@@ -118,7 +143,7 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
             pause: config.pause,
             disk: Disk::default(),
             is_reserved: false,
-            pause_of_log: Pause::Nothing,
+            credit: u64::MAX,
             last_frontier: 0,
             out: Outbox(VecDeque::new()),
         }
@@ -303,15 +328,30 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
     /// Updates the latency and health of this server's disk.
     pub const fn set_disk(&mut self, disk: Disk) {
         self.disk = disk;
-        self.acceptor.is_full = disk.is_full || matches!(self.pause_of_log, Pause::Everything);
+        self.acceptor.is_full = disk.is_full;
     }
 
-    /// Keeps the log from growing for a moment. Unlike a server with a [full](Disk::is_full) backlog,
-    /// this one may go on leading.
+    /// Limits the growth of the log until the next call. Unlike a server with a
+    /// [full](Disk::is_full) backlog, one without credit may go on leading.
     #[doc(hidden)]
-    pub const fn pause_log(&mut self, pause: Pause) {
-        self.pause_of_log = pause;
-        self.set_disk(self.disk);
+    pub const fn set_credit(&mut self, credit: Credit) {
+        self.credit = credit.proposing;
+        self.acceptor.credit = credit.storing;
+    }
+
+    /// Returns whether a kind of credit is used up, of which `offered` has some.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn awaits_credit(&self, offered: Credit) -> bool {
+        self.credit == 0 && offered.proposing > 0
+            || self.acceptor.credit == 0 && offered.storing > 0
+    }
+
+    /// Returns the size in bytes of the accepted values that are not decided yet.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn undecided_size(&self) -> u64 {
+        self.accepted().map(|(_, value)| value.size() as u64).sum()
     }
 
     /// Sets whether to suppress housekeeping proposals, so that new slots carry only the caller's
@@ -433,6 +473,8 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
             }
             Message::Nack(promised) => self.handle_nack(now, promised),
             Message::Decide(ballot, slot) => self.handle_decide(now, from, ballot, slot),
+            // The server asks again once it has credit.
+            Message::Chosen(..) if self.acceptor.credit == 0 => {}
             Message::Chosen(slot, value) => {
                 self.learner.extend(now, from);
                 self.learn(now, from, slot, value);
@@ -698,10 +740,11 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
                 }
                 break;
             }
-            let next = || (self.pause_of_log == Pause::Nothing).then(&mut next)?;
+            let next = || (self.credit > 0).then(&mut next)?;
             let Some(value) = leader.next_value(&self.group, self.is_reserved, next) else {
                 break;
             };
+            spend(&mut self.credit, value.size());
             let message = leader.propose(now, value);
             self.out.broadcast(message.clone());
             self.out.send(self.group.id, message);
@@ -816,7 +859,7 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
     /// log may not grow.
     #[cold]
     fn request_slots(&mut self, now: Instant, peer: u32) {
-        if !self.learner.is_waiting() && !self.acceptor.is_full {
+        if !self.learner.is_waiting() && !self.disk.is_full && self.acceptor.credit > 0 {
             self.learner.ask(now, peer);
             let from = self.log.frontier();
             self.out.send(peer, Message::Learn(from));

@@ -81,7 +81,7 @@ mod value;
 pub use attempt::Attempt;
 pub use ballot::{Ballot, ParseBallotError};
 #[doc(hidden)]
-pub use consensus::Pause;
+pub use consensus::Credit;
 pub use consensus::{Config, Consensus, Disk, PAUSE};
 pub use group::{Group, Peer};
 pub use learner::MAX_ANSWER;

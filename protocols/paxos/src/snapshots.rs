@@ -183,7 +183,9 @@ impl<S> Snapshots<S> {
     /// `size` bytes, or a peer's.
     pub(crate) fn missing_space(&self, room: Room, size: u64) -> u64 {
         let own = self.lacks_room.then(|| room.missing_to_compact(size));
-        let declined = self.declined.map(|offer| room.missing(offer.size));
+        let declined = self
+            .declined
+            .map(|offer| room.missing_to_compact(offer.size));
         own.max(declined).unwrap_or_default()
     }
 
@@ -212,7 +214,9 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     pub(crate) fn review_declined(&mut self, cx: &Cx<'_>) {
         let room = self.room(cx);
         let declined = &mut self.snapshots.declined;
-        let ended = declined.take_if(|offer| room.fits(offer.size) || offer.retry_at <= cx.now());
+        let ended = declined.take_if(|offer| {
+            room.missing_to_compact(offer.size) == 0 || offer.retry_at <= cx.now()
+        });
         if let Some(peer) = ended.and_then(|ended| ended.unanswered) {
             let status = self.consensus.group().peers()[peer as usize].status;
             let tip = PaxosMessage::Tip(status.frontier);
@@ -262,10 +266,12 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             return;
         }
         let room = self.room(cx);
-        let size = self.snapshot_size();
+        let size = self.compacted_size();
+        let wants_room = self.snapshots.declined.is_some();
         let is_due = compaction.is_due(self.snapshots.size(), self.snapshots.since);
         let Space { budget, logged, .. } = &mut self.space;
-        let is_crowded = budget.begin_compaction(room, size, *logged, || is_due);
+        budget.note_no_compaction(*logged);
+        let is_crowded = budget.begin_compaction(room, size, wants_room, *logged, || is_due);
         if !is_due && (!is_crowded || self.rules.breaks(Defect::CompactedLate)) {
             return;
         }
@@ -542,7 +548,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             self.consensus.step_down(cx.now());
         }
         // Each chunk is checked, because nothing is written until the last one has arrived.
-        if !self.room(cx).fits(length) {
+        if self.room(cx).missing_to_compact(length) > 0 {
             self.snapshots.incoming = None;
             self.snapshots.declined.get_or_insert(Declined {
                 size: length,

@@ -49,8 +49,13 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     }
 
     /// Returns about how many bytes the next snapshot has.
-    pub(crate) fn snapshot_size(&self) -> u64 {
+    fn snapshot_size(&self) -> u64 {
         self.state.machine.size().1 + self.snapshots.unmetered
+    }
+
+    /// Returns about how many bytes a compaction writes, including the values that it keeps.
+    pub(crate) fn compacted_size(&self) -> u64 {
+        self.snapshot_size() + self.consensus.undecided_size()
     }
 
     /// Returns whether the disks have room for a client's command.
@@ -81,8 +86,9 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
 
     /// Measures the capacity of the disk, except while there are two snapshots.
     pub(crate) fn measure_space(&mut self, cx: &Cx<'_>) {
-        if self.snapshots.are_durable() {
-            let records = (self.snapshots.size() + self.snapshots.since) as u64;
+        if self.snapshots.are_durable() && cx.free_space().is_some() {
+            let applied = (self.snapshots.size() + self.snapshots.since) as u64;
+            let records = applied + self.consensus.undecided_size();
             let room = self.room(cx);
             self.space
                 .budget
@@ -90,7 +96,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         }
     }
 
-    /// Decides which writes the disks have room for, and pauses the log if it would crowd out the
+    /// Decides which writes the disks have room for, and keeps the log from crowding out the
     /// snapshot that shortens it.
     pub(crate) fn review_space(&mut self, cx: &mut Cx<'_>) {
         let room = self.room(cx);
@@ -99,15 +105,16 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         }
         let size = self.snapshot_size();
         let is_compacting = !self.snapshots.are_durable() || self.space.budget.is_freeing();
-        let is_unwritten = self.snapshots.next_chunk().is_some();
-        let left = if is_unwritten { size } else { 0 };
-        let pause =
-            is_compacting.then(|| self.space.budget.pause(room, size, self.space.logged, left));
-        self.consensus.pause_log(pause.unwrap_or_default());
-        self.space.shortage.for_maintenance = self.snapshots.missing_space(room, size);
         let (own, missing) = self.space.budget.allowance(room, size, is_compacting);
         let plenty = Allowance::plenty(room.unit);
         self.space.is_tight = own < plenty;
+        let compacted = self.compacted_size();
+        let is_unwritten = self.snapshots.next_chunk().is_some();
+        let left = is_compacting.then_some(if is_unwritten { size } else { 0 });
+        let Space { budget, logged, .. } = &self.space;
+        let credit = budget.credit(room, compacted, *logged, left);
+        self.consensus.set_credit(credit);
+        self.space.shortage.for_maintenance = self.snapshots.missing_space(room, compacted);
         // A service without a quota has no error with which to refuse growth.
         if self.state.machine.usage().is_none() {
             return;

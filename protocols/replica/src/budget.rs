@@ -10,7 +10,7 @@ use crate::room::Room;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use chatroom_consensus::Pause;
+use chatroom_consensus::Credit;
 use chatroom_core::{ProtocolGauge, Warning};
 use chatroom_machine::{Duration, Instant};
 
@@ -195,20 +195,26 @@ impl Budget {
         self.freeing.is_some()
     }
 
-    /// Returns whether the whole log must be compacted now, because soon that would not fit. Must be
-    /// called whenever no compaction is in progress. `logged` counts the bytes that the log has ever
-    /// had, and `is_due` says whether a checkpoint is about to begin anyway.
+    /// Must be called whenever no compaction is in progress. `logged` counts the bytes that the log
+    /// has ever had.
+    pub const fn note_no_compaction(&mut self, logged: u64) {
+        self.logged_before = logged;
+    }
+
+    /// Returns whether the whole log must be compacted now, because soon that would not fit, or
+    /// because a peer's snapshot `wants_room`. `is_due` says whether a checkpoint is about to begin
+    /// anyway.
     pub fn begin_compaction(
         &mut self,
         room: Room,
         state: u64,
+        wants_room: bool,
         logged: u64,
         is_due: impl FnOnce() -> bool,
     ) -> bool {
         let Some(free) = room.free else { return false };
-        self.logged_before = logged;
         let spare = free.saturating_sub(room.margin(state) + room.unit);
-        if spare >= with_copy(state).max(1)
+        if spare >= with_copy(state).max(1) && !wants_room
             || self.freeing.is_some()
             || self.compacted_at == Some((logged, state))
             || room.missing_to_compact(state) > 0
@@ -219,29 +225,34 @@ impl Budget {
         // The padding of a log that was recovered is unknown, so the first attempt needs no gain.
         let is_worthwhile = self.compacted_at.is_none() || obsolete >= room.unit.max(state / 16);
         // One shard's checkpoint may free nothing, and leave no room for those of the others.
-        let begins = spare <= state + state / 8 && is_worthwhile || is_due();
+        let begins = (wants_room || spare <= state + state / 8) && is_worthwhile || is_due();
         if begins {
             self.compacted_at = Some((logged, state));
         }
         begins
     }
 
-    /// Returns whether the log must wait for a compaction that has `left` bytes to write, because it
-    /// would take the room of that one or of the next. A follower that pauses falls behind, so the
-    /// leader goes first.
+    /// Returns how much the log may grow without taking the room of a compaction: of the current one,
+    /// if that has `left` bytes to write, and of the next.
     #[must_use]
-    pub fn pause(&self, room: Room, state: u64, logged: u64, left: u64) -> Pause {
+    pub fn credit(&self, room: Room, state: u64, logged: u64, left: Option<u64>) -> Credit {
         let Some(free) = room.free else {
-            return Pause::Nothing;
+            return Credit::UNLIMITED;
+        };
+        let credit = |margin: u64| match left {
+            Some(left) => {
+                let meanwhile = logged - self.logged_before;
+                let next = 2 * state + state / 16 + meanwhile;
+                let for_next = self.capacity.saturating_sub(next + margin);
+                for_next.min(free.saturating_sub(left + margin))
+            }
+            // Each byte may also join the state. Deletes must pass even if no checkpoint fits.
+            None => (free.saturating_sub(state + margin) / 2).max(room.unit / 2),
         };
         let margin = room.margin(state);
-        let meanwhile = logged - self.logged_before;
-        let for_this = (left + margin / 4 * 3).saturating_sub(free);
-        let for_next = 2 * state + state / 16 + margin + room.unit + meanwhile;
-        match for_this.max(for_next.saturating_sub(self.capacity)) {
-            0 => Pause::Nothing,
-            missing if missing <= margin / 4 => Pause::Proposing,
-            _ => Pause::Everything,
+        Credit {
+            proposing: credit(margin),
+            storing: credit(margin / 2),
         }
     }
 
@@ -258,14 +269,13 @@ impl Budget {
         } else {
             room.missing_to_compact(state)
         };
-        let needed = with_copy(state) + room.margin(state) + 2 * room.unit;
-        let compacted = Room {
-            free: Some(self.capacity.saturating_sub(state + state / 8)),
-            ..room
-        };
+        let margin = room.margin(state);
+        let needed = with_copy(state) + margin + 4 * room.unit;
+        // The room between these two is for calls that wait, and for work that was accepted.
+        let for_overwrites = 2 * state + state / 8 + margin / 4 * 3;
         let allowance = match self.capacity.checked_sub(needed) {
             _ if free < room.unit / 2 && !is_compacting => Allowance::Nothing,
-            _ if to_compact > 0 || compacted.missing_to_compact(state) > 0 => Allowance::Deletes,
+            _ if to_compact > 0 || self.capacity < for_overwrites => Allowance::Deletes,
             // What a roomy disk reports is the same as in earlier releases, whose recordings replay.
             Some(spare) if spare >= free - free / 16 => Allowance::Growth(free),
             Some(spare) => Allowance::Growth(spare),

@@ -212,9 +212,9 @@ impl Replica {
     pub(super) fn schedule_download(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
         let useful = self.first_useful_snapshot();
         let downloads = &mut self.downloads;
-        downloads
-            .waits_for_room
-            .take_if(|(size, retry_at)| env.room.fits(*size) || *retry_at <= env.now);
+        downloads.waits_for_room.take_if(|(size, retry_at)| {
+            env.room.missing_to_compact(*size) == 0 || *retry_at <= env.now
+        });
         if let Some(download) = &mut downloads.current {
             let size = download.length;
             let left = size.saturating_sub(download.cursor.offset);
@@ -268,7 +268,7 @@ impl Replica {
         if self.downloads.is_arriving() || cursor.slot < self.first_useful_snapshot() {
             return false;
         }
-        if self.is_stored && !env.room.fits(length) {
+        if self.is_stored && env.room.missing_to_compact(length) > 0 {
             self.downloads.wait_for_room(env.now, length);
             return false;
         }

@@ -8,7 +8,7 @@ use crate::state::Scope;
 use crate::table::Chain;
 use alloc::string::String;
 use alloc::sync::Arc;
-use chatroom_consensus::Pause;
+use chatroom_consensus::Credit;
 use chatroom_machine::Instant;
 use chatroom_replica::room::Room;
 
@@ -42,8 +42,8 @@ pub(crate) struct ReplicaEnv<'a> {
     pub(crate) chunk_size: usize,
     /// The space on the disk, for checkpoints and downloads.
     pub(crate) room: Room,
-    /// What durable logs hold back, because checkpoints need the rest of that space.
-    pub(crate) pause: Pause,
+    /// How much of that space a durable log may take.
+    pub(crate) credit: Credit,
     /// How many bytes of one stream may be unacknowledged. Further messages wait in the outbox.
     pub(crate) window: usize,
     /// The group's chain, with chain replication. `None` on servers without disks, because the

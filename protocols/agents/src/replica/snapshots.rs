@@ -10,7 +10,7 @@ use crate::consensus_codec::members;
 use crate::journal::CHUNK_SIZE;
 use crate::state::{Garbage, SNAPSHOT_PANICKED, State, Stop};
 use alloc::vec::Vec;
-use chatroom_consensus::{MAX_ANSWER, Memberships, Record};
+use chatroom_consensus::{Credit, MAX_ANSWER, Memberships, Record};
 use chatroom_machine::{Duration, Instant};
 use chatroom_replica::compaction::Retention;
 use chatroom_replica::room::Room;
@@ -123,15 +123,35 @@ impl Replica {
     pub(crate) fn missing_space(&self, room: Room) -> u64 {
         let waits = self.snapshots.waits_for_room;
         let checkpoint = waits.map(|_| room.missing_to_compact(self.checkpoint_size()));
-        let download = self.downloads.waiting_size().map(|size| room.missing(size));
+        let download = self.downloads.waiting_size();
+        let download = download.map(|size| room.missing_to_compact(size));
         checkpoint.max(download).unwrap_or_default()
     }
 
-    /// Returns about how many bytes of the open checkpoint are not written yet.
+    /// Returns how many bytes of undecided values a checkpoint would store again.
+    pub(crate) fn undecided_size(&self) -> u64 {
+        match &self.log {
+            Log::Decided(consensus) if self.is_stored => consensus.undecided_size(),
+            Log::Decided(_) | Log::Direct => 0,
+        }
+    }
+
+    /// Returns whether the replica has stopped for lack of credit, and `offered` would help.
+    pub(crate) const fn awaits_credit(&self, offered: Credit) -> bool {
+        matches!(&self.log, Log::Decided(consensus) if consensus.awaits_credit(offered))
+    }
+
+    pub(crate) fn download_waits_for_room(&self) -> bool {
+        self.downloads.waiting_size().is_some()
+    }
+
+    /// Returns about how many bytes of the open checkpoint or download are not written yet.
     pub(crate) fn checkpoint_left(&self) -> u64 {
         let expected = self.snapshots.metered + self.snapshots.unmetered;
         let open = self.snapshots.checkpoint.as_ref();
-        open.map_or(0, |open| expected.saturating_sub(open.offset) as u64)
+        let own = open.map_or(0, |open| expected.saturating_sub(open.offset) as u64);
+        let download = self.snapshot_length().zip(self.snapshot_progress());
+        own + download.map_or(0, |(length, offset)| length.saturating_sub(offset))
     }
 
     /// Ends a checkpoint's wait for disk space, if it fits now.

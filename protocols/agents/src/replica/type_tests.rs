@@ -106,7 +106,7 @@ fn env(directory: &Directory, group: usize, now: Instant, format: Format) -> Rep
         observes: false,
         generation: 0,
         kept: 1 << 18,
-        pause: Default::default(),
+        credit: chatroom_consensus::Credit::UNLIMITED,
         window: 1 << 18,
         bounds: crate::bounds::Bounds {
             high_water: 1 << 20,

@@ -30,7 +30,7 @@ use crate::trace;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use chatroom_consensus::{PAUSE, Pause};
+use chatroom_consensus::{Credit, PAUSE};
 use chatroom_machine::{Duration, Instant};
 use chatroom_replica::room::Room;
 use isolation::Parked;
@@ -172,7 +172,7 @@ impl Groups {
                 self.setup.high_water / 2
             },
             room: self.room(cx),
-            pause: self.space.pause,
+            credit: self.space.credit(cx),
             ..self.offline_env(peers, cx.now(), directory, group)
         }
     }
@@ -198,7 +198,7 @@ impl Groups {
             generation: 0,
             chunk_size: usize::MAX,
             room: Room::default(),
-            pause: Pause::Nothing,
+            credit: Credit::UNLIMITED,
             window: self.setup.window(),
             kept: self.setup.high_water / 4,
             bounds: Bounds {

@@ -51,8 +51,11 @@ impl Server {
         let room = self.room();
         self.budget.measure(Instant::ZERO, room, self.files, true);
         let budget = &mut self.budget;
+        if self.checkpoint.is_none() {
+            budget.note_no_compaction(self.logged);
+        }
         if self.checkpoint.is_none()
-            && budget.begin_compaction(room, self.state, self.logged, || false)
+            && budget.begin_compaction(room, self.state, false, self.logged, || false)
         {
             self.checkpoint = Some((self.state, self.files));
         }
@@ -64,8 +67,9 @@ impl Server {
         while let Some((left, _)) = self.checkpoint
             && self
                 .budget
-                .pause(self.room(), self.state, self.logged, left)
-                != Pause::Nothing
+                .credit(self.room(), self.state, self.logged, Some(left))
+                .proposing
+                == 0
         {
             self.maintain(UNIT);
         }
@@ -93,7 +97,7 @@ proptest! {
 
     #[test]
     fn only_growth_is_refused_and_it_resumes_after_deletes(
-        size in 8 * UNIT..400 * UNIT,
+        size in 10 * UNIT..400 * UNIT,
         pace in 1..10_u64,
         value in 50_000..UNIT,
         deleted in proptest::collection::vec(0..=100_u64, 4),
@@ -125,7 +129,7 @@ fn other_files_leave_room_for_deletes_and_then_for_nothing() {
     while server.state < 20 * UNIT {
         assert!(server.write(UNIT, 0));
     }
-    server.size = server.files + 10 * UNIT;
+    server.size = server.files + 5 * UNIT;
     assert!(!server.write(UNIT, UNIT) && server.write(0, UNIT));
     server.size = server.files + UNIT / 4;
     assert!(!server.write(0, UNIT));

@@ -33,7 +33,7 @@ const PAUSE: Duration = Duration::from_millis(300);
 
 /// Servers whose disks the scenario can fill.
 pub trait Fillable: AnySubject {
-    /// The notes that select these servers, and scale their writes down to 8,000 bytes.
+    /// The notes that select these servers, and scale their writes down to 24,000 bytes.
     const NOTES: [(&'static str, &'static str); 2];
 
     /// Runs the scenario on these servers.
@@ -48,7 +48,7 @@ pub type Filled = (Judged, Option<Recorder>);
 
 impl Fillable for Servers<Store> {
     const NOTES: [(&'static str, &'static str); 2] =
-        [("protocol", "kv"), ("snapshot-bytes", "32000")];
+        [("protocol", "kv"), ("snapshot-bytes", "96000")];
 
     fn fill(&self, scenario: Scenario<'_>) -> Result<Filled, PlanError> {
         let (world, _) = self.prepare(scenario.plan)?;
@@ -85,7 +85,7 @@ impl<S: Fillable> AnySubject for WithSmallDisks<S> {
             return self.0.plan(seed, profile);
         }
         let mut plan = Plan::new(seed, 3, END);
-        let capacity = choice.on("bytes").between(300, 700) * 1_000;
+        let capacity = choice.on("bytes").between(500, 900) * 1_000;
         plan.notes.insert(NOTE.into(), capacity.to_string());
         let notes = S::NOTES.map(|(key, text)| (key.into(), text.into()));
         plan.notes.extend(notes);

@@ -4,12 +4,14 @@
 use super::Groups;
 use crate::event::Cx;
 use crate::journal::{Journal, Owner};
+use crate::replica::Replica;
 use crate::server::peers::Peers;
 use crate::table::{Group, Sizes, Table};
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
-use chatroom_consensus::Pause;
+use chatroom_consensus::Credit;
+use chatroom_machine::Duration;
 use chatroom_replica::budget::{Allowance, Budget, Shortage};
 use chatroom_replica::room::Room;
 
@@ -37,7 +39,8 @@ pub(crate) struct DiskSpace {
     missing: u64,
     /// Whether all servers have so much room that no write needs to be checked.
     pub(crate) is_plenty: bool,
-    pub(super) pause: Pause,
+    /// How much the logs may grow, and the free bytes when that was decided. `None` for any amount.
+    credit: Option<(Credit, u64)>,
     pub(crate) bug: Option<SpaceBug>,
 }
 
@@ -48,13 +51,20 @@ impl Default for DiskSpace {
             allowance: Allowance::UNLIMITED,
             missing: 0,
             is_plenty: true,
-            pause: Pause::Nothing,
+            credit: None,
             bug: None,
         }
     }
 }
 
 impl DiskSpace {
+    /// Returns the credit that the replicas have left for the next one that runs.
+    pub(super) fn credit(&self, cx: &Cx<'_>) -> Credit {
+        self.credit.map_or(Credit::UNLIMITED, |(credit, free)| {
+            credit.less(free.saturating_sub(cx.free_space().unwrap_or(free)))
+        })
+    }
+
     fn injects(&self, bug: SpaceBug) -> bool {
         crate::HAS_INJECTED_BUGS && self.bug == Some(bug)
     }
@@ -69,36 +79,56 @@ impl Groups {
         }
     }
 
-    /// Returns about how many bytes the checkpoints of all local replicas would have. On a roomy
-    /// disk the journal's size will do, which saves adding them up after each batch of input.
-    fn state_size_for(&self, room: Room, journal: &Journal) -> u64 {
-        let bound = journal.size() as u64;
-        if room
-            .free
-            .is_none_or(|free| free / 64 > bound + 16 * room.unit)
-        {
-            return bound;
-        }
+    /// Returns whether the disk is so roomy that no further figure matters. This saves adding up
+    /// those of all replicas after each batch of input.
+    fn is_roomy(room: Room, journal: &Journal) -> bool {
+        let most = journal.size() as u64 + 16 * room.unit;
+        room.free.is_none_or(|free| free / 64 > most)
+    }
+
+    /// Returns about how many bytes the snapshots of all local replicas would have, and how many
+    /// their undecided values.
+    fn stored_sizes(&self) -> (u64, u64) {
         let stored = self
             .owners
             .iter()
             .filter(|(_, group)| self.is_stored(**group));
         let owners = stored.map(|(owner, _)| owner).chain(self.parked.keys());
-        owners.map(|owner| self.checkpoint_size(*owner)).sum()
+        let state = owners.map(|owner| self.checkpoint_size(*owner)).sum();
+        (
+            state,
+            self.replicas
+                .iter()
+                .flatten()
+                .map(Replica::undecided_size)
+                .sum(),
+        )
     }
 
     /// Measures the disk, and returns whether all records of the journal must be replaced now.
     pub(crate) fn needs_compaction(&mut self, cx: &Cx<'_>, journal: &Journal) -> bool {
         let room = self.room(cx);
-        let state = self.state_size_for(room, journal);
-        let may_begin = !journal.is_compacting() && !self.space.injects(SpaceBug::CompactsLate);
         let budget = &mut self.space.budget;
         budget.measure(cx.now(), room, journal.size() as u64, cx.unsaved() == 0);
-        may_begin
-            && budget.begin_compaction(room, state, journal.logged, || !journal.oldest().is_empty())
+        if journal.is_compacting() {
+            return false;
+        }
+        budget.note_no_compaction(journal.logged);
+        if Self::is_roomy(room, journal) || self.space.injects(SpaceBug::CompactsLate) {
+            return false;
+        }
+        let (state, undecided) = self.stored_sizes();
+        let wants_room = self
+            .replicas
+            .iter()
+            .flatten()
+            .any(Replica::download_waits_for_room);
+        let is_due = || !journal.oldest().is_empty();
+        let budget = &mut self.space.budget;
+        budget.begin_compaction(room, state + undecided, wants_room, journal.logged, is_due)
     }
 
-    /// Decides which writes this server's disk has room for, and whether the logs must pause.
+    /// Decides which writes this server's disk has room for, and how much the logs may grow.
     pub(in crate::server) fn review_allowance(
         &mut self,
         cx: &Cx<'_>,
@@ -106,37 +136,51 @@ impl Groups {
         journal: &Journal,
     ) {
         let room = self.room(cx);
-        let state = self.state_size_for(room, journal);
-        let is_compacting = journal.is_compacting() || self.space.budget.is_freeing();
-        let (mut allowance, missing) = self.space.budget.allowance(room, state, is_compacting);
+        let had_limit = self.space.credit.take().is_some();
+        self.space.allowance = room.free.map_or(Allowance::UNLIMITED, Allowance::Growth);
+        self.space.missing = 0;
+        if !Self::is_roomy(room, journal) {
+            self.ration(cx, room, journal);
+        }
+        if had_limit || self.space.credit.is_some() {
+            // This batch of input has ended, so the replicas go on in the next.
+            let soonest = cx.now() + Duration::from_micros(1);
+            let credit = self.space.credit(cx);
+            for (group, replica) in self.replicas.iter().enumerate() {
+                if replica.as_ref().is_some_and(|it| it.awaits_credit(credit)) {
+                    self.timers.set_alarm(group, Some(soonest));
+                }
+            }
+        }
         let plenty = Allowance::plenty(room.unit);
-        let mut pause = Pause::Nothing;
-        if allowance < plenty {
-            let mut replicas = self.replicas.iter().flatten();
-            let open = replicas.clone().map(|replica| replica.checkpoint_left());
-            let left = open.sum::<u64>() + self.size_below(journal, journal.crowded);
-            if is_compacting {
-                pause = self.space.budget.pause(room, state, journal.logged, left);
-            }
-            // Servers that share a disk take turns, and must not use up the room for that meanwhile.
-            if replicas.any(|replica| replica.checkpoint_waits_for_room()) {
-                allowance = allowance.min(Allowance::Deletes);
-            }
+        let mut reports = peers.iter().filter_map(|peer| peer.space);
+        self.space.is_plenty =
+            self.space.allowance >= plenty && reports.all(|peer| peer.allowance >= plenty);
+    }
+
+    fn ration(&mut self, cx: &Cx<'_>, room: Room, journal: &Journal) {
+        let budget = &self.space.budget;
+        let (state, undecided) = self.stored_sizes();
+        let is_compacting = journal.is_compacting() || budget.is_freeing();
+        let (mut allowance, missing) = budget.allowance(room, state, is_compacting);
+        let mut replicas = self.replicas.iter().flatten();
+        let open: u64 = replicas.clone().map(Replica::checkpoint_left).sum();
+        let left = is_compacting.then(|| open + self.size_below(journal, journal.crowded));
+        let credit = budget.credit(room, state + undecided, journal.logged, left);
+        // Servers that share a disk take turns, and must not use up the room for that meanwhile.
+        if replicas.any(Replica::checkpoint_waits_for_room) {
+            allowance = allowance.min(Allowance::Deletes);
+        }
+        if missing > 0 || budget.is_freeing() && allowance < Allowance::plenty(room.unit) {
+            // Nothing else would notice that files are gone.
+            self.timers.request_tick(cx.now());
         }
         if self.space.injects(SpaceBug::AdmitsGrowth) {
             allowance = Allowance::UNLIMITED;
         }
-        if core::mem::replace(&mut self.space.pause, pause) != pause {
-            self.dirty.extend(self.owners.values());
-        }
-        if missing > 0 || allowance < plenty && self.space.budget.is_freeing() {
-            // Nothing else would notice that files are gone.
-            self.timers.request_tick(cx.now());
-        }
         self.space.allowance = allowance;
         self.space.missing = missing;
-        let mut reports = peers.iter().filter_map(|peer| peer.space);
-        self.space.is_plenty = allowance >= plenty && reports.all(|peer| peer.allowance >= plenty);
+        self.space.credit = room.free.map(|free| (credit, free));
     }
 
     /// Returns the allowance of a server, or `None` if it is down.
