@@ -111,6 +111,8 @@ pub(crate) struct Journal {
     chunks: BTreeMap<Owner, Vec<u64>>,
     /// The positions of the chunks whose checkpoint will never end, until the driver is told.
     abandoned: Vec<u64>,
+    /// The sizes of the chunks that it was told of, by their positions, until they are discarded.
+    removed: BTreeMap<u64, u32>,
 }
 
 /// A group's last checkpoint and its later records, as read from the journal at startup.
@@ -317,6 +319,10 @@ impl Journal {
         if !self.format.has_log_barriers() {
             self.abandoned.clear();
         }
+        for &position in self.abandoned.iter().filter(|at| **at >= self.first) {
+            let cost = self.costs[(position - self.first) as usize];
+            self.removed.insert(position, cost.bytes);
+        }
         core::mem::take(&mut self.abandoned)
     }
 
@@ -474,6 +480,34 @@ impl Journal {
         self.size
     }
 
+    /// Returns how many bytes of those the disk still holds.
+    pub(crate) fn size_on_disk(&self) -> u64 {
+        self.size as u64 - self.removed.values().copied().map(u64::from).sum::<u64>()
+    }
+
+    /// Returns the highest position up to which checkpoints that `fit` would replace the records, if
+    /// that frees more than they take. `size_of` gives the size of a group's next checkpoint.
+    pub(crate) fn affordable_cut(
+        &self,
+        size_of: impl Fn(Owner) -> u64,
+        fit: impl Fn(u64) -> bool,
+    ) -> Option<u64> {
+        let mut groups: Vec<_> = self.needed.iter().collect();
+        groups.sort_by_key(|(_, needed)| needed.from);
+        let mut cost = 0;
+        let (_, kept) = groups.into_iter().find(|(group, _)| {
+            let more = cost + size_of(**group);
+            let fits = fit(more);
+            if fits {
+                cost = more;
+            }
+            !fits
+        })?;
+        let replaced = self.costs.iter().take((kept.from - self.first) as usize);
+        let freed: u64 = replaced.map(|cost| u64::from(cost.bytes)).sum();
+        (freed > cost).then_some(kept.from)
+    }
+
     /// Returns the position of the next record.
     pub(crate) fn end(&self) -> u64 {
         self.first + self.costs.len() as u64
@@ -522,6 +556,7 @@ impl Journal {
         {
             self.size -= cost.bytes as usize;
             self.messages -= cost.messages as usize;
+            self.removed.remove(&self.first);
             self.first += 1;
         }
         (counts, from.map(|from| from - 1))

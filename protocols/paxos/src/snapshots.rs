@@ -57,6 +57,8 @@ pub(crate) struct Snapshots<S> {
     pub(crate) unmetered: u64,
     /// Whether a snapshot is due, but does not fit on the disk.
     lacks_room: bool,
+    /// Whether the newest snapshot was read at startup, and its log has not been looked at yet.
+    is_recovered: bool,
     declined: Option<Declined>,
     writing: Option<Writing<S>>,
     saving: Option<Saving>,
@@ -143,6 +145,7 @@ impl<S> Default for Snapshots<S> {
             since: 0,
             unmetered: 0,
             lacks_room: false,
+            is_recovered: false,
             declined: None,
             writing: None,
             saving: None,
@@ -262,6 +265,9 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             ratio: 1,
         };
         self.snapshots.lacks_room = false;
+        if cx.free_space().is_some() && core::mem::take(&mut self.snapshots.is_recovered) {
+            self.finish_compaction(cx);
+        }
         if self.snapshots.saving.is_some() {
             return;
         }
@@ -285,7 +291,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             self.replace_snapshot(cx, self.state.next, size, None);
             self.consensus.forget_below(self.snapshots.previous);
         } else {
-            self.keep_records(cx);
+            self.keep_records(cx, self.state.next);
             self.begin(cx);
         }
     }
@@ -386,11 +392,10 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         self.snapshots.previous = before.map_or(0, |before| before.slot);
     }
 
-    /// Appends to the log again all records that a snapshot of the current state does not cover.
+    /// Appends to the log again all records that a snapshot at `slot` does not cover.
     /// Once they and the snapshot are durable, all earlier records may be discarded.
     #[cold]
-    fn keep_records(&mut self, cx: &mut Cx<'_>) {
-        let slot = self.state.next;
+    fn keep_records(&mut self, cx: &mut Cx<'_>, slot: u64) {
         let first = journal::store(cx, &Record::Epoch(self.requests.epoch));
         let mut last = journal::store(cx, &Record::Disk(self.disk));
         for record in self
@@ -407,6 +412,24 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             last: Some(last),
             first,
         });
+    }
+
+    /// Discards the records that the recovered snapshot covers, if the disk needs their space. A crash
+    /// may have prevented that, and a new snapshot may not fit beside them.
+    #[cold]
+    fn finish_compaction(&mut self, cx: &mut Cx<'_>) {
+        let room = self.room(cx);
+        let kept = self.snapshots.since as u64 + self.consensus.undecided_size();
+        if let Some(Snapshot { slot, .. }) = self.snapshots.newest
+            && self.snapshots.are_durable()
+            && room.missing_to_compact(self.compacted_size()) > 0
+            && room.missing_to_compact(kept) == 0
+        {
+            self.keep_records(cx, slot);
+            if let Some(saving) = &mut self.snapshots.saving {
+                saving.snapshot = None;
+            }
+        }
     }
 
     /// Called when all records of `volume` below `next` are durable.
@@ -462,6 +485,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         let members = state.memberships.clone();
         self.consensus.restore(Instant::ZERO, state.next, members);
         self.snapshots.previous = state.next;
+        self.snapshots.is_recovered = true;
         self.snapshots.unmetered = (bytes.len() as u64).saturating_sub(state.machine.size().1);
         self.snapshots.newest = Some(Snapshot {
             slot: state.next,
@@ -612,7 +636,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         self.snapshots.since = 0;
         self.snapshots.writing = None;
         if !cx.is_ephemeral() {
-            self.keep_records(cx);
+            self.keep_records(cx, self.state.next);
         }
         let snapshot = self.draft(bytes);
         self.finish(cx, snapshot);

@@ -44,6 +44,12 @@ pub(crate) trait Server {
     /// Returns how many bytes of this server's commands for the agent with this id have no reply.
     fn backlog(&self, agent: u64) -> usize;
 
+    /// Returns [`Limits::high_water`](chatroom_core::Limits::high_water).
+    fn high_water(&self) -> usize;
+
+    /// Returns whether the disks have only just run out of room for overwrites.
+    fn is_short_lately(&self) -> bool;
+
     /// Checks that all disks of a group have the `needed` room for a part of an import.
     fn check_room_for_import(&self, group: usize, needed: Allowance) -> Result<(), String>;
 
@@ -100,6 +106,7 @@ pub(crate) trait Server {
             state,
             entities: state.entities(bucket)?,
             allowance: self.allowance(group),
+            is_short_lately: self.is_short_lately(),
         })
     }
 }
@@ -112,6 +119,7 @@ pub(crate) struct Shard<'a> {
     pub(super) state: &'a State,
     pub(super) entities: &'a Entities,
     pub(super) allowance: Allowance,
+    pub(super) is_short_lately: bool,
 }
 
 impl Shard<'_> {

@@ -33,22 +33,29 @@ pub(super) fn check_call(
         return Ok(());
     }
     let entities = server.local_shard(address).map(|shard| shard.entities);
+    if entities.is_some_and(|entities| entities.has_had(request.key, call)) {
+        return Ok(());
+    }
     let size = request.command.len();
-    let needed = if entities.is_some_and(|entities| entities.has_had(request.key, call)) {
-        Allowance::Nothing
-    } else if matches!(request.operation, Operation::Submit(_)) {
-        // It could not be refused later.
-        Allowance::for_growth(server.backlog(address.agent) + size)
-    } else if size <= SMALL
+    let backlog = server.backlog(address.agent);
+    // A call is part of the state while it waits, and each server may admit as many as this one.
+    let voters = server.directory().group(group).voters.len();
+    let fits = Allowance::for_growth(voters * (backlog + size)) <= allowance;
+    let may_delete = size <= SMALL
         && matches!(call.id, CallId::Numbered { .. })
-        && entities.is_none_or(|entities| entities.count_calls() < FEW_CALLS)
-    {
-        Allowance::Deletes
-    } else {
-        Allowance::Overwrites
-    };
-    if needed > allowance {
+        && entities.is_none_or(|entities| entities.count_calls() < FEW_CALLS);
+    // A submitted call could not be refused later.
+    let is_submitted = matches!(request.operation, Operation::Submit(_));
+    if fits || may_delete && !is_submitted && allowance >= Allowance::Deletes {
+        return Ok(());
+    }
+    let is_short = allowance < Allowance::Overwrites;
+    if is_submitted || is_short && !server.is_short_lately() {
         return Err(Failure::new(Code::Full, LOW_DISK));
+    }
+    if is_short || backlog > server.high_water() / 4 {
+        // The client tries again, when earlier calls may have left.
+        return Err(Failure::new(Code::Unavailable, LOW_DISK));
     }
     Ok(())
 }
@@ -87,7 +94,7 @@ impl Shard<'_> {
     ) -> Result<(), Claim> {
         let needed = match growth {
             Some(bytes) => Allowance::for_growth(bytes),
-            None if size > SMALL => Allowance::Overwrites,
+            None if size > SMALL && !self.is_short_lately => Allowance::Overwrites,
             None => Allowance::Deletes,
         };
         if needed <= self.allowance {

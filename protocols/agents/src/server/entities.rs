@@ -49,6 +49,14 @@ impl Server for Clients<'_> {
         self.tracker.backlog(agent)
     }
 
+    fn high_water(&self) -> usize {
+        self.groups.setup.high_water
+    }
+
+    fn is_short_lately(&self) -> bool {
+        self.groups.space.is_short_lately
+    }
+
     fn check_room_for_import(&self, group: usize, needed: Allowance) -> Result<(), String> {
         self.groups.check_room_for_import(self.peers, group, needed)
     }

@@ -159,11 +159,15 @@ impl Storage {
 
     /// Notes the free space, and compacts the journal early if its checkpoints would no longer fit
     /// by the usual time.
-    pub(super) fn review_room(&mut self, cx: &Cx<'_>, groups: &mut Groups) {
+    pub(super) fn review_room(&mut self, cx: &mut Cx<'_>, groups: &mut Groups) {
         self.room = groups.room(cx);
-        if groups.needs_compaction(cx, &self.journal) {
-            self.journal.crowded = self.journal.end();
+        if let Some(position) = groups.crowded_below(cx, &self.journal) {
+            self.journal.crowded = position;
             self.logged_at_step = self.journal.logged;
+            if !self.journal.needs_below(position) {
+                // A crash has prevented the discard. Any checkpoint makes up for that.
+                self.store_disk(cx, &groups.disk);
+            }
         }
     }
 

@@ -11,12 +11,15 @@ use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use chatroom_consensus::Credit;
-use chatroom_machine::Duration;
+use chatroom_machine::{Duration, Instant};
 use chatroom_replica::budget::{Allowance, Budget, Shortage};
 use chatroom_replica::room::Room;
 
 /// How many [units](Room::unit) an import leaves for the growth that calls cause.
 const LEFT_BY_IMPORTS: usize = 3;
+
+/// For this long, a lack of room for overwrites may be due to calls that are about to finish.
+const GRACE: Duration = Duration::from_millis(2_000);
 
 /// A bug in the handling of disk space, which a simulation must catch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,6 +44,9 @@ pub(crate) struct DiskSpace {
     pub(crate) is_plenty: bool,
     /// How much the logs may grow, and the free bytes when that was decided. `None` for any amount.
     credit: Option<(Credit, u64)>,
+    /// Since when some server has had no room for overwrites, and whether that is within [`GRACE`].
+    short_since: Option<Instant>,
+    pub(crate) is_short_lately: bool,
     pub(crate) bug: Option<SpaceBug>,
 }
 
@@ -52,6 +58,8 @@ impl Default for DiskSpace {
             missing: 0,
             is_plenty: true,
             credit: None,
+            short_since: None,
+            is_short_lately: false,
             bug: None,
         }
     }
@@ -105,19 +113,24 @@ impl Groups {
         )
     }
 
-    /// Measures the disk, and returns whether all records of the journal must be replaced now.
-    pub(crate) fn needs_compaction(&mut self, cx: &Cx<'_>, journal: &Journal) -> bool {
+    /// Measures the disk, and returns the position below which the journal must be replaced now.
+    pub(crate) fn crowded_below(&mut self, cx: &Cx<'_>, journal: &Journal) -> Option<u64> {
         let room = self.room(cx);
         let budget = &mut self.space.budget;
-        budget.measure(cx.now(), room, journal.size() as u64, cx.unsaved() == 0);
+        budget.measure(cx.now(), room, journal.size_on_disk(), cx.unsaved() == 0);
         if journal.is_compacting() {
-            return false;
+            return None;
         }
         budget.note_no_compaction(journal.logged);
         if Self::is_roomy(room, journal) || self.space.injects(SpaceBug::CompactsLate) {
-            return false;
+            return None;
         }
         let (state, undecided) = self.stored_sizes();
+        let fit = |size: u64| room.missing_to_compact(size + undecided) == 0;
+        if !fit(state) {
+            let cut = journal.affordable_cut(|owner| self.checkpoint_size(owner), fit);
+            return cut.filter(|cut| *cut > journal.crowded);
+        }
         let wants_room = self
             .replicas
             .iter()
@@ -125,7 +138,9 @@ impl Groups {
             .any(Replica::download_waits_for_room);
         let is_due = || !journal.oldest().is_empty();
         let budget = &mut self.space.budget;
-        budget.begin_compaction(room, state + undecided, wants_room, journal.logged, is_due)
+        let begins =
+            budget.begin_compaction(room, state + undecided, wants_room, journal.logged, is_due);
+        begins.then(|| journal.end())
     }
 
     /// Decides which writes this server's disk has room for, and how much the logs may grow.
@@ -152,10 +167,13 @@ impl Groups {
                 }
             }
         }
-        let plenty = Allowance::plenty(room.unit);
-        let mut reports = peers.iter().filter_map(|peer| peer.space);
-        self.space.is_plenty =
-            self.space.allowance >= plenty && reports.all(|peer| peer.allowance >= plenty);
+        let space = &mut self.space;
+        let reports = peers.iter().filter_map(|peer| Some(peer.space?.allowance));
+        let least = reports.fold(space.allowance, Allowance::min);
+        space.is_plenty = least >= Allowance::plenty(room.unit);
+        let since = space.short_since.unwrap_or(cx.now());
+        space.short_since = (least < Allowance::Overwrites).then_some(since);
+        space.is_short_lately = least == Allowance::Deletes && cx.now().since(since) < GRACE;
     }
 
     fn ration(&mut self, cx: &Cx<'_>, room: Room, journal: &Journal) {
