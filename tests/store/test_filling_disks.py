@@ -27,7 +27,8 @@ class Client:
     """Owns the keys of one server, and remembers what was acknowledged."""
 
     def __init__(self, test, grid, number):
-        self.link = grid.connect(number).makefile("rwb")
+        with grid.connect(number) as connection:
+            self.link = connection.makefile("rwb")
         test.addCleanup(self.link.close)
         self.keys = (f"s{number}k{key}" for key in itertools.count())
         self.versions = {}

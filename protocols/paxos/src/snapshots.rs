@@ -273,10 +273,11 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         }
         let room = self.room(cx);
         let size = self.compacted_size();
+        let applied = self.snapshot_size();
         let wants_room = self.snapshots.declined.is_some();
         let is_due = compaction.is_due(self.snapshots.size(), self.snapshots.since);
         let Space { budget, logged, .. } = &mut self.space;
-        budget.note_no_compaction(*logged);
+        budget.note_no_compaction(*logged, applied);
         let is_crowded = budget.begin_compaction(room, size, wants_room, *logged, || is_due);
         if !is_due && (!is_crowded || self.rules.breaks(Defect::CompactedLate)) {
             return;

@@ -49,7 +49,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     }
 
     /// Returns about how many bytes the next snapshot has.
-    fn snapshot_size(&self) -> u64 {
+    pub(crate) fn snapshot_size(&self) -> u64 {
         self.state.machine.size().1 + self.snapshots.unmetered
     }
 

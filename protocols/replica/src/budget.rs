@@ -147,8 +147,8 @@ pub struct Budget {
     freeing: Option<Freeing>,
     /// How far the log had come, and the state's size, when it was last compacted for space.
     compacted_at: Option<(u64, u64)>,
-    /// How far the log had come when the current compaction began.
-    logged_before: u64,
+    /// The same two figures when the current compaction began.
+    before: (u64, u64),
 }
 
 #[derive(Clone, Copy, Debug, Hash)]
@@ -197,8 +197,8 @@ impl Budget {
 
     /// Must be called whenever no compaction is in progress. `logged` counts the bytes that the log
     /// has ever had.
-    pub const fn note_no_compaction(&mut self, logged: u64) {
-        self.logged_before = logged;
+    pub const fn note_no_compaction(&mut self, logged: u64, state: u64) {
+        self.before = (logged, state);
     }
 
     /// Returns whether the whole log must be compacted now, because soon that would not fit, or
@@ -239,14 +239,17 @@ impl Budget {
         let Some(free) = room.free else {
             return Credit::UNLIMITED;
         };
+        let (logged_before, state_before) = self.before;
+        // Each byte of the log may also join the state.
         let credit = |margin: u64| match left {
             Some(left) => {
-                let meanwhile = logged - self.logged_before;
-                let next = 2 * state + state / 16 + meanwhile;
-                let for_next = self.capacity.saturating_sub(next + margin);
-                for_next.min(free.saturating_sub(left + margin))
+                // After a crash, the compaction begins again with all that was added meanwhile.
+                let for_this = left + state.saturating_sub(state_before) + margin;
+                let for_next = 2 * state + state / 16 + (logged - logged_before) + margin;
+                let spare = free.saturating_sub(for_this);
+                spare.min(self.capacity.saturating_sub(for_next)) / 2
             }
-            // Each byte may also join the state. Deletes must pass even if no checkpoint fits.
+            // Deletes must pass even if no checkpoint fits.
             None => (free.saturating_sub(state + margin) / 2).max(room.unit / 2),
         };
         let margin = room.margin(state);

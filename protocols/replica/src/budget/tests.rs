@@ -52,7 +52,7 @@ impl Server {
         self.budget.measure(Instant::ZERO, room, self.files, true);
         let budget = &mut self.budget;
         if self.checkpoint.is_none() {
-            budget.note_no_compaction(self.logged);
+            budget.note_no_compaction(self.logged, self.state);
         }
         if self.checkpoint.is_none()
             && budget.begin_compaction(room, self.state, false, self.logged, || false)

@@ -121,11 +121,15 @@ impl Groups {
         if journal.is_compacting() {
             return None;
         }
-        budget.note_no_compaction(journal.logged);
-        if Self::is_roomy(room, journal) || self.space.injects(SpaceBug::CompactsLate) {
+        if Self::is_roomy(room, journal) {
+            budget.note_no_compaction(journal.logged, journal.size() as u64);
             return None;
         }
         let (state, undecided) = self.stored_sizes();
+        self.space.budget.note_no_compaction(journal.logged, state);
+        if self.space.injects(SpaceBug::CompactsLate) {
+            return None;
+        }
         let fit = |size: u64| room.missing_to_compact(size + undecided) == 0;
         if !fit(state) {
             let cut = journal.affordable_cut(|owner| self.checkpoint_size(owner), fit);
