@@ -73,6 +73,6 @@ chatroom_core::defects! {
     NewMembersUnasked "new-members-unasked",
     /// No write is refused for lack of disk space.
     GrowthAdmitted "growth-admitted",
-    /// The log is not compacted early on a small disk.
+    /// Deleted data counts until the next snapshot, which a small disk does not bring forward.
     CompactedLate "compacted-late",
 }

@@ -103,7 +103,10 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         if room.free.is_none() {
             return;
         }
-        let size = self.snapshot_size();
+        let mut size = self.snapshot_size();
+        if self.rules.breaks(Defect::CompactedLate) {
+            size = size.max(self.snapshots.size() as u64);
+        }
         let is_compacting = !self.snapshots.are_durable() || self.space.budget.is_freeing();
         let (own, missing) = self.space.budget.allowance(room, size, is_compacting);
         let plenty = Allowance::plenty(room.unit);
