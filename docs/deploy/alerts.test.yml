@@ -47,6 +47,9 @@ tests:
       - {series: 'chatroom_disk_size_bytes{instance="b"}', values: "100x10"}
       - {series: 'chatroom_disk_missing_bytes{instance="a"}', values: "3145728x10"}
       - {series: 'chatroom_disk_missing_bytes{instance="b"}', values: "0x5 1024 0x4"}
+      - {series: 'chatroom_used_bytes{instance="a", agent="store/0"}', values: "16x10"}
+      - {series: 'chatroom_used_bytes{instance="a", agent="store/1"}', values: "20x10"}
+      - {series: 'chatroom_used_bytes{instance="b", agent="store/0"}', values: "30x10"}
       - {series: 'chatroom_disk_refuses_writes{instance="a"}', values: "1x10"}
       - {series: 'chatroom_disk_refuses_writes{instance="b"}', values: "0x5 1 0x4"}
       - {series: 'chatroom_rewrite_pending_seconds{instance="a"}', values: "3300+60x10"}
@@ -63,6 +66,13 @@ tests:
             exp_annotations:
               summary: The disk of a has only 10% free
               description: Delete other files, such as old backups, or enlarge the disk. Writes are refused before the disk is full.
+      - eval_time: 6m
+        alertname: ChatroomStateOutgrowsDisk
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations:
+              summary: a has 90% of the state that its disk can hold
+              description: Delete data, or enlarge the disk.
       - eval_time: 6m
         alertname: ChatroomWritesRefused
         exp_alerts:

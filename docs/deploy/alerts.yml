@@ -87,6 +87,14 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} has only {{ $value | humanizePercentage }} of its inodes free"
           description: Find folders with many files with `du --inodes`, and delete some. A server exits when it cannot create a file.
+      # A state needs two and a half times its size, so writes stop while much of the disk is free.
+      - alert: ChatroomStateOutgrowsDisk
+        expr: 2.5 * sum without (agent) (chatroom_used_bytes) / chatroom_disk_size_bytes > 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has {{ $value | humanizePercentage }} of the state that its disk can hold"
+          description: Delete data, or enlarge the disk.
       - alert: ChatroomWritesRefused
         expr: chatroom_disk_refuses_writes > 0
         for: 1m

@@ -20,6 +20,9 @@ CODE = """
         def write_later(self, ctx, size: int) -> None:
             ctx.after(1).write("z", size)
 
+        def read(self, ctx) -> str:
+            return self.text
+
         def first(self, ctx) -> str:
             return self.text[:1]
 
@@ -77,6 +80,14 @@ class FillingDisks(unittest.TestCase):
             self.remove_most()
             until(lambda: self.write("probe", "a"), "writes resume")
         self.assertEqual(self.app.servers(), servers)
+
+    def test_kept_results_leave_room_for_overwrites(self):
+        self.fill()
+        key = next(iter(self.letters))
+        calls = (self.app.post(f"/Page/{key}/read", headers={"Idempotency-Key": str(n)}) for n in range(100))
+        self.assertEqual(next(body for status, body in calls if status != 200)["code"], "full")
+        self.assertTrue(self.write(key, "b"))
+        self.assertEqual(self.app.post(f"/Page/{key}/read"), (200, "b" * SIZE))
 
     def test_accepted_work_waits_for_room(self):
         keys = [f"later{number}" for number in range(80)]

@@ -94,7 +94,9 @@ class FullDisk(unittest.TestCase):
         self.start(servers=1)
         app = self.app
         self.disks.leave_free(0)
-        until(lambda: self.fill(0, SIZE, "--timeout", "1s").returncode and "No space left" in app.log(), "the disk is full")
+        # Calls would be refused, but an erasure is logged however little room there is.
+        erase = ("entity", "erase", "--timeout", "1s", "--wait", "1s", "Customer", *(f"{key:0200}" for key in range(400)))
+        until(lambda: app.chatroom(*erase).returncode and "No space left" in app.log(), "the disk is full")
         app.process.terminate()
         app.process.wait()
         self.disks.leave_free(0)

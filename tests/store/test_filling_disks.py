@@ -109,11 +109,20 @@ class Drills:
     def test_the_disk_that_the_manual_asks_for_is_enough(self):
         row = re.search(r"\| disk, at least \| ([\d.]+) × the state, plus (\d+) MiB", (ROOT / "docs/operating/sizing.md").read_text())
         state = 32 * MIB
-        self.start(int(float(row[1]) * state) + int(row[2]) * MIB)
-        client = self.clients[0]
-        self.assertEqual(client.add(state // SIZE), 0)
+        self.start(*[int(float(row[1]) * state) + int(row[2]) * MIB] * 3)
+        self.together(lambda client: self.assertEqual(client.add(state // SIZE // 3), 0))
         for _ in range(5):
-            client.overwrite()
+            self.together(Client.overwrite)
+        self.together(Client.check)
+
+    def test_deletes_make_room_when_other_files_have_taken_it(self):
+        self.start(100 * MIB)
+        client = self.clients[0]
+        client.add(19 * MIB // SIZE)
+        self.grid.disks.leave_free(12 * MIB)
+        until(lambda: client.add(1), "the refusal")
+        client.delete_most()
+        until(lambda: not client.add(1), "writes resume")
         client.check()
 
     def test_writes_need_the_room_of_a_quorum_and_resume_when_other_files_are_gone(self):

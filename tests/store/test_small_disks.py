@@ -116,10 +116,12 @@ class StandaloneStore(unittest.TestCase):
     def test_deletes_make_room_for_a_snapshot(self) -> None:
         grid = Grid(self, 1)
         grid.launch_all()
-        grid.fill()
+        # These cause exactly one snapshot.
+        grid.fill(150)
+        until(lambda: any(grid.disks.paths[0].rglob("paxos-snapshot.snapshot")), "the snapshot")
         grid.disks.leave_free(4 * MIB)
         until(lambda: "low on disk space" in grid.ask(0, f"put k0 {value(0)}"), "an overwrite is refused")
-        for key in range(10, KEYS):
+        for key in range(10, 150):
             self.assertEqual(grid.ask(0, f"delete k{key}"), "ok")
         until(lambda: grid.ask(0, f"put new {value(0)}") == "ok", "writes resume")
         self.assertEqual(grid.ask(0, "get k7"), f"value {value(7)}")

@@ -14,6 +14,7 @@ from ._errors import (
     Error,
     ExpiredError,
     ForbiddenError,
+    FullError,
     InvalidError,
     RejectedError,
     TooLongError,
@@ -158,8 +159,8 @@ class Pipeline(Core):
             if session and isinstance(error, UnavailableError):
                 request.doubts -= 1
             raise
-        except (InvalidError, TooLongError, ForbiddenError) as error:
-            # One server decides these alone, so another one may have accepted the request.
+        except (InvalidError, TooLongError, ForbiddenError, FullError) as error:
+            # One server may decide these alone, so another one may have accepted the request.
             request.doubts -= 1
             request.finish(request.failure(error))
         except ExpiredError as error:

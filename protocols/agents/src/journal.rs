@@ -486,11 +486,13 @@ impl Journal {
     }
 
     /// Returns the highest position up to which checkpoints that `fit` would replace the records, if
-    /// that frees more than they take. `size_of` gives the size of a group's next checkpoint.
+    /// that frees clearly more than they take: by `least` bytes, and by a sixteenth. `size_of` gives
+    /// the size of a group's next checkpoint.
     pub(crate) fn affordable_cut(
         &self,
         size_of: impl Fn(Owner) -> u64,
         fit: impl Fn(u64) -> bool,
+        least: u64,
     ) -> Option<u64> {
         let mut groups: Vec<_> = self.needed.iter().collect();
         groups.sort_by_key(|(_, needed)| needed.from);
@@ -505,7 +507,7 @@ impl Journal {
         })?;
         let replaced = self.costs.iter().take((kept.from - self.first) as usize);
         let freed: u64 = replaced.map(|cost| u64::from(cost.bytes)).sum();
-        (freed > cost).then_some(kept.from)
+        (freed >= cost + least.max(cost / 16)).then_some(kept.from)
     }
 
     /// Returns the position of the next record.

@@ -71,6 +71,9 @@ pub(crate) struct RequestTracker {
     answered: BTreeMap<BucketAddress, Position>,
     /// The total size in bytes of waiting requests, by agent id. Agents without any have no entry.
     backlogs: BTreeMap<u64, usize>,
+    /// The requests for which their clients wait because disk space is short, each with the bytes by
+    /// which it grows its store. At most one for each client.
+    paced: BTreeMap<u64, usize>,
     /// The size in bytes of a client's or an agent's backlog beyond which a client that adds to it
     /// is throttled.
     budget: usize,

@@ -209,7 +209,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             }
             Command::Service(Request::Command(command)) => {
                 let command = bytes_of(&command);
-                let encoded = if self.has_disk_space_for(&command) {
+                let encoded = if self.reserve_disk_space(&command) {
                     self.encode_for_peers(&command)
                 } else {
                     Err((ErrorCode::Full, refusal_for_disk(S::FULL)))

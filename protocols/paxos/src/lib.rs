@@ -664,7 +664,7 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
     }
 
     fn is_full(&self) -> bool {
-        self.requests.are_full() || self.reads.are_full()
+        self.requests.are_full() || self.reads.are_full() || self.has_used_its_share()
     }
 
     fn owes(&self, client: Conn) -> bool {

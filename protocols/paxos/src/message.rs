@@ -479,7 +479,7 @@ mod tests {
             Message::Confirm(ballot, number),
             Message::Confirmed(ballot, number),
             Message::Allowance(Allowance::Deletes),
-            Message::Allowance(Allowance::Growth(number.max(3))),
+            Message::Allowance(Allowance::Growth(number.max(4))),
             Message::Checksums(
                 Checksums {
                     slot,

@@ -18,6 +18,8 @@ pub(crate) struct Space {
     short: BTreeMap<u32, Allowance>,
     /// The allowance of the group, unless it is plenty.
     of_group: Option<Allowance>,
+    /// By how many bytes the pending commands may grow the state.
+    growing: usize,
     /// Whether this server lacks plenty of space.
     is_tight: bool,
     pub(crate) shortage: Shortage,
@@ -58,15 +60,31 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         self.snapshot_size() + self.consensus.undecided_size()
     }
 
-    /// Returns whether the disks have room for a client's command.
-    pub(crate) fn has_disk_space_for(&self, command: &[u8]) -> bool {
-        self.space.of_group.is_none_or(|allowance| {
-            let size = self.state.machine.write_size(command);
-            // Each server may have admitted as much as this one, and none knows of the others'.
-            let servers = self.state.memberships.latest().ids().count();
-            size.needs(servers * (self.requests.size() + size.added)) <= allowance
-                || self.rules.breaks(Defect::GrowthAdmitted)
+    /// Returns whether the disks have room for a client's command, and if so counts its growth.
+    pub(crate) fn reserve_disk_space(&mut self, command: &[u8]) -> bool {
+        let Some(allowance) = self.space.of_group else {
+            return true;
+        };
+        let size = self.state.machine.write_size(command);
+        let fits = size.needs(self.count_members()) <= allowance
+            || self.rules.breaks(Defect::GrowthAdmitted);
+        if fits {
+            self.space.growing += size.growth();
+        }
+        fits
+    }
+
+    /// Returns whether clients must wait until their earlier growth shows in the allowance. Each
+    /// server may have admitted as much as this one, and as much again since its last announcement.
+    pub(crate) fn has_used_its_share(&self) -> bool {
+        self.space.of_group.is_some_and(|allowance| {
+            let growing = self.space.growing.min(self.requests.size());
+            growing > 0 && Allowance::for_growth(2 * self.count_members() * growing) > allowance
         })
+    }
+
+    fn count_members(&self) -> usize {
+        self.state.memberships.latest().ids().count()
     }
 
     pub(crate) fn handle_allowance(&mut self, server: u32, allowance: Allowance) {
@@ -141,6 +159,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             };
             Allowance::of_quorum(members.ids().filter_map(of), group.quorum(members))
         });
+        self.space.growing = self.space.growing.min(self.requests.size());
         self.space.of_group = of_group.filter(|allowance| *allowance < plenty);
         self.space.shortage.for_writes = missing;
         self.space.shortage.refuses_writes =

@@ -33,6 +33,8 @@ pub enum Allowance {
     Deletes,
     /// Those that leave the state no larger.
     Overwrites,
+    /// Also the growth of work that was accepted, and of calls while they wait.
+    Reserve,
     /// Those that take up to this many bytes of the capacity.
     Growth(u64),
 }
@@ -52,7 +54,7 @@ impl Allowance {
     pub const fn leaving(self, bytes: usize) -> Self {
         match self {
             Self::Growth(own) => Self::Growth(own.saturating_add(with_copy(bytes as u64))),
-            Self::Nothing | Self::Deletes | Self::Overwrites => self,
+            Self::Nothing | Self::Deletes | Self::Overwrites | Self::Reserve => self,
         }
     }
 
@@ -79,7 +81,8 @@ impl Allowance {
             Self::Nothing => 0,
             Self::Deletes => 1,
             Self::Overwrites => 2,
-            Self::Growth(bytes) => bytes.max(3),
+            Self::Reserve => 3,
+            Self::Growth(bytes) => bytes.max(4),
         }
     }
 
@@ -90,6 +93,7 @@ impl Allowance {
             0 => Self::Nothing,
             1 => Self::Deletes,
             2 => Self::Overwrites,
+            3 => Self::Reserve,
             bytes => Self::Growth(bytes),
         }
     }
@@ -123,11 +127,17 @@ pub struct WriteSize {
 }
 
 impl WriteSize {
-    /// Returns the allowance that the command needs behind `pending` bytes of other ones.
+    /// Returns by how many bytes the state grows.
     #[must_use]
-    pub const fn needs(self, pending: usize) -> Allowance {
-        if self.added > self.freed {
-            Allowance::for_growth(pending + self.added - self.freed)
+    pub const fn growth(self) -> usize {
+        self.added.saturating_sub(self.freed)
+    }
+
+    /// Returns the allowance that the command needs, if each of `servers` may admit one like it.
+    #[must_use]
+    pub const fn needs(self, servers: usize) -> Allowance {
+        if self.growth() > 0 {
+            Allowance::for_growth(servers * self.growth())
         } else if self.added > self.freed / 2 {
             Allowance::Overwrites
         } else {
@@ -274,7 +284,6 @@ impl Budget {
         };
         let margin = room.margin(state);
         let needed = with_copy(state) + margin + 4 * room.unit;
-        // The room between these two is for calls that wait, and for work that was accepted.
         let for_overwrites = 2 * state + state / 8 + margin / 4 * 3;
         let allowance = match self.capacity.checked_sub(needed) {
             _ if free < room.unit / 2 && !is_compacting => Allowance::Nothing,
@@ -282,6 +291,7 @@ impl Budget {
             // What a roomy disk reports is the same as in earlier releases, whose recordings replay.
             Some(spare) if spare >= free - free / 16 => Allowance::Growth(free),
             Some(spare) => Allowance::Growth(spare),
+            None if self.capacity >= for_overwrites.midpoint(needed) => Allowance::Reserve,
             None => Allowance::Overwrites,
         };
         let to_grow = (needed + with_copy(room.unit)).saturating_sub(self.capacity);

@@ -47,7 +47,7 @@ pub(crate) trait Server {
     /// Returns [`Limits::high_water`](chatroom_core::Limits::high_water).
     fn high_water(&self) -> usize;
 
-    /// Returns whether the disks have only just run out of room for overwrites.
+    /// Returns whether the disks have only just run out of their reserve.
     fn is_short_lately(&self) -> bool;
 
     /// Checks that all disks of a group have the `needed` room for a part of an import.

@@ -1,6 +1,6 @@
 //! What entities still do while their servers are low on disk space. As in a
 //! [full shard](crate::entities::quota), a call is logged, and its result is checked. Work that was
-//! accepted may use the room that is kept for overwrites, and waits once that is gone.
+//! accepted may use a reserve, and waits once that is gone.
 
 use super::Server;
 use super::calls::EntityRequest;
@@ -41,15 +41,17 @@ pub(super) fn check_call(
     // A call is part of the state while it waits, and each server may admit as many as this one.
     let voters = server.directory().group(group).voters.len();
     let fits = Allowance::for_growth(voters * (backlog + size)) <= allowance;
+    // The result of a call with an idempotency key is kept, whatever the call does.
+    let is_kept = matches!(call.id, CallId::Idempotent(_));
     let may_delete = size <= SMALL
-        && matches!(call.id, CallId::Numbered { .. })
+        && !is_kept
         && entities.is_none_or(|entities| entities.count_calls() < FEW_CALLS);
     // A submitted call could not be refused later.
     let is_submitted = matches!(request.operation, Operation::Submit(_));
     if fits || may_delete && !is_submitted && allowance >= Allowance::Deletes {
         return Ok(());
     }
-    let is_short = allowance < Allowance::Overwrites;
+    let is_short = allowance < Allowance::Overwrites || is_kept && allowance < Allowance::Reserve;
     if is_submitted || is_short && !server.is_short_lately() {
         return Err(Failure::new(Code::Full, LOW_DISK));
     }
@@ -101,7 +103,7 @@ impl Shard<'_> {
             return Ok(());
         }
         match self.entities.claim(key) {
-            Claim::Submitted | Claim::Internal if self.allowance >= Allowance::Overwrites => Ok(()),
+            Claim::Submitted | Claim::Internal if self.allowance >= Allowance::Reserve => Ok(()),
             claim @ (Claim::Waiting | Claim::Submitted | Claim::Internal) => Err(claim),
         }
     }

@@ -28,6 +28,21 @@ impl RequestTracker {
         })
     }
 
+    /// Lets a client send no more until its latest request, which causes `growth`, has its reply.
+    pub(crate) fn pace(&mut self, conn: Conn, growth: usize) {
+        self.paced.insert(self.last, growth);
+        self.throttle(conn);
+    }
+
+    /// Returns the growth of all requests for which clients [wait](Self::pace).
+    pub(crate) fn paced_growth(&self) -> usize {
+        let waiting = self
+            .paced
+            .iter()
+            .filter(|(request, _)| self.waits_at(**request).is_some());
+        waiting.map(|(_, growth)| growth).sum()
+    }
+
     pub(super) fn throttle(&mut self, conn: Conn) {
         self.throttled.insert(conn, self.last);
         self.may_resume.insert(conn);
@@ -55,9 +70,7 @@ impl RequestTracker {
         // A client may send again once its own request has left the agent's backlog, so that
         // another client's flood can't starve it.
         let is_backlogged = |address: BucketAddress| {
-            self.backlogs
-                .get(&address.agent)
-                .is_some_and(|size| *size > self.budget / 2)
+            self.backlog(address.agent) > self.budget / 2 || self.paced.contains_key(&request)
         };
         // Reads and barriers throttle a client without a request, so the latest may be another's.
         let is_own = self

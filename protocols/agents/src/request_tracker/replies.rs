@@ -101,7 +101,8 @@ impl RequestTracker {
             if let btree_map::Entry::Occupied(mut backlog) = self.backlogs.entry(address.agent) {
                 let before = *backlog.get();
                 *backlog.get_mut() -= length + OVERHEAD;
-                if (*backlog.get()..before).contains(&(self.budget / 2)) {
+                let was_paced = self.paced.remove(&request).is_some();
+                if was_paced || (*backlog.get()..before).contains(&(self.budget / 2)) {
                     self.may_resume.extend(self.throttled.keys());
                 }
                 if *backlog.get() == 0 {

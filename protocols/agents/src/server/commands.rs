@@ -176,7 +176,7 @@ impl Agents {
             Order::Plan => {
                 let mut items = self.tracker.wants(client).lines();
                 let is_typed = items.any(|item| item == TYPED_STEPS);
-                self.prepare(cx, client).map(|next| {
+                self.prepare(client).map(|next| {
                     let table = &self.groups.directory.table;
                     let steps = next.steps(table, &self.groups);
                     let steps: String = steps
@@ -188,7 +188,7 @@ impl Agents {
             }
             Order::Apply(version) => {
                 let is_outdated = version.is_some_and(|version| version != table.version);
-                match self.prepare(cx, client) {
+                match self.prepare(client) {
                     Ok(_) if is_outdated => Ok("outdated".into()),
                     Ok(next) => {
                         let messages = put(self.setup.id, &next.to_bytes());
@@ -209,7 +209,7 @@ impl Agents {
 
     /// Takes a client's desired configuration, and returns the table version that would start the
     /// change.
-    fn prepare(&mut self, cx: &Cx<'_>, client: Conn) -> Result<Table, (ErrorCode, String)> {
+    fn prepare(&mut self, client: Conn) -> Result<Table, (ErrorCode, String)> {
         let planner = Planner {
             groups: &self.groups,
             peers: &self.peers,
@@ -217,7 +217,7 @@ impl Agents {
         };
         let next = planner.prepare(&core::mem::take(self.tracker.wants(client)))?;
         self.groups
-            .check_room_for_moves(cx, &self.peers, &next)
+            .check_room_for_moves(&self.peers, &next)
             .map_err(|why| (ErrorCode::Rejected, why))?;
         Ok(next)
     }

@@ -82,7 +82,7 @@ impl Server {
         let (allowance, _) = self
             .budget
             .allowance(self.room(), self.state, is_compacting);
-        let is_admitted = size.needs(0) <= allowance;
+        let is_admitted = size.needs(1) <= allowance;
         if is_admitted {
             self.state = self.state + added - freed;
             self.files += added + 20;

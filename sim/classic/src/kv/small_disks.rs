@@ -33,7 +33,8 @@ const PAUSE: Duration = Duration::from_millis(300);
 
 /// Servers whose disks the scenario can fill.
 pub trait Fillable: AnySubject {
-    /// The notes that select these servers, and scale their writes down to 24,000 bytes.
+    /// The notes that select these servers, and scale their writes down to 48,000 bytes. That is
+    /// about the size of a slot, as 1 MiB is that of the largest value on real servers.
     const NOTES: [(&'static str, &'static str); 2];
 
     /// Runs the scenario on these servers.
@@ -48,7 +49,7 @@ pub type Filled = (Judged, Option<Recorder>);
 
 impl Fillable for Servers<Store> {
     const NOTES: [(&'static str, &'static str); 2] =
-        [("protocol", "kv"), ("snapshot-bytes", "96000")];
+        [("protocol", "kv"), ("snapshot-bytes", "192000")];
 
     fn fill(&self, scenario: Scenario<'_>) -> Result<Filled, PlanError> {
         let (world, _) = self.prepare(scenario.plan)?;
@@ -85,7 +86,9 @@ impl<S: Fillable> AnySubject for WithSmallDisks<S> {
             return self.0.plan(seed, profile);
         }
         let mut plan = Plan::new(seed, 3, END);
-        let capacity = choice.on("bytes").between(500, 900) * 1_000;
+        // A server admits all requests of one read, so reads are scaled down too.
+        plan.net.read = 4_096;
+        let capacity = choice.on("bytes").between(900, 1_500) * 1_000;
         plan.notes.insert(NOTE.into(), capacity.to_string());
         let notes = S::NOTES.map(|(key, text)| (key.into(), text.into()));
         plan.notes.extend(notes);
@@ -156,7 +159,7 @@ impl Scenario<'_> {
             clients: Clients::new(engine, dialect, self.plan.hosts, self.capacity, choice),
             capacity: self.capacity,
             depth: choice.on("depth").between(3, 24) as usize,
-            largest: [600, 2_500, 8_000][choice.on("largest").below(3) as usize],
+            largest: [2_000, 5_000, 12_000][choice.on("largest").below(3) as usize],
             defers: dialect.defers(),
             choice,
             keys: BTreeMap::new(),

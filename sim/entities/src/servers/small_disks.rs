@@ -12,7 +12,7 @@ const KIND: &str = KINDS[0];
 
 impl Fillable for EntityServers {
     const NOTES: [(&'static str, &'static str); 2] =
-        [("protocol", "entities"), ("high-water", "24000")];
+        [("protocol", "entities"), ("high-water", "48000")];
 
     fn fill(&self, scenario: Scenario<'_>) -> Result<Filled, PlanError> {
         let grid = self.grid(scenario.plan)?;

@@ -154,7 +154,7 @@ impl Restore {
                 .extend(entry.groups.iter().map(|group| (group.id, 0)));
         }
         groups
-            .check_room(cx, peers, "this restore", &sizes)
+            .check_room(peers, "this restore", &sizes)
             .or_else(rejected)?;
         let table = &groups.directory.table;
         let can_change =

@@ -19,7 +19,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use chatroom_core::ErrorCode;
 use chatroom_machine::{Conn, Role};
-use chatroom_replica::budget::refusal_for_disk;
+use chatroom_replica::budget::{Allowance, LOW_DISK, refusal_for_disk};
 use chatroom_replica::escape::to_text;
 use chatroom_replica::framing;
 use chatroom_replica::state_machine::{OLD_RULES, StateMachine};
@@ -155,8 +155,9 @@ impl Clients<'_> {
         if let Some(why) = self.tracker.overload(address.agent) {
             return Err((ErrorCode::Unavailable, why));
         }
+        let mut paced = None;
         if !self.groups.space.is_plenty && self.groups.directory.agents[agent].kind.is_store() {
-            self.check_disk_space(address, &request)?;
+            paced = self.check_disk_space(address, &request)?;
         }
         let issuer = BucketAddress {
             bucket: ISSUING_BUCKET,
@@ -179,6 +180,10 @@ impl Clients<'_> {
             return Ok(());
         }
         let number = self.submit_request(cx, Some(client), &request, address);
+        if let Some(growth) = paced {
+            self.tracker.pace(client, growth);
+            self.throttle(cx);
+        }
         if trace::observes(cx) && request.has_message() {
             let asked = AgentsEvent::Asked {
                 client,
@@ -257,23 +262,24 @@ impl Clients<'_> {
         }
     }
 
-    /// Checks that the disks of a store have room for a request.
+    /// Checks that the disks of a store have room for a request. Returns its growth if the room is
+    /// so small that the client must wait for the reply before it sends more.
     fn check_disk_space(
         &self,
         address: BucketAddress,
         request: &Request<'_>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<Option<usize>, Refusal> {
         let message = unframe(&request.message).0;
         let group = self.groups.group_of(Endpoint::Agent(address));
         let Some(group) = group.filter(|_| !KeyValue::is_query(message)) else {
-            return Ok(());
+            return Ok(None);
         };
         let state = self.groups.replicas[group].as_ref().map(|it| &it.state);
         // A retry must get the reply of the attempt that has taken effect.
         if let (Header::Once(id), Some(state)) = (request.header, state)
             && state.sessions.has_had(id)
         {
-            return Ok(());
+            return Ok(None);
         }
         let bucket = state.and_then(|state| state.buckets.get(&address.bucket));
         let size = match bucket.and_then(|bucket| bucket.agent_as::<Store>()) {
@@ -282,11 +288,20 @@ impl Clients<'_> {
         };
         // Each server may have admitted as much as this one, and none knows of the others'.
         let servers = self.groups.directory.group(group).voters.len();
-        let needed = size.needs(servers * (self.tracker.backlog(address.agent) + size.added));
-        if needed > self.groups.allowance(self.peers, group) {
+        let allowance = self.groups.allowance(self.peers, group);
+        if size.needs(servers) > allowance {
             return Err((ErrorCode::Full, refusal_for_disk(KeyValue::FULL)));
         }
-        Ok(())
+        let growth = size.growth();
+        let fits_behind = |bytes| Allowance::for_growth(servers * (bytes + growth)) <= allowance;
+        // The peers' last announcements may lack as much again.
+        if growth == 0 || fits_behind(2 * self.tracker.backlog(address.agent) + growth) {
+            Ok(None)
+        } else if fits_behind(self.tracker.paced_growth()) {
+            Ok(Some(growth))
+        } else {
+            Err((ErrorCode::Unavailable, LOW_DISK.into()))
+        }
     }
 
     /// Refuses sessions until all servers can apply them.

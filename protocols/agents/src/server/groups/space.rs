@@ -18,7 +18,9 @@ use chatroom_replica::room::Room;
 /// How many [units](Room::unit) an import leaves for the growth that calls cause.
 const LEFT_BY_IMPORTS: usize = 3;
 
-/// For this long, a lack of room for overwrites may be due to calls that are about to finish.
+/// With plenty of room, the figures of all replicas are added up once in this many units of writes.
+const REVIEW_INTERVAL: u64 = 8;
+/// For this long, the lack of a reserve may be due to calls that are about to finish.
 const GRACE: Duration = Duration::from_millis(2_000);
 
 /// A bug in the handling of disk space, which a simulation must catch.
@@ -44,10 +46,20 @@ pub(crate) struct DiskSpace {
     pub(crate) is_plenty: bool,
     /// How much the logs may grow, and the free bytes when that was decided. `None` for any amount.
     credit: Option<(Credit, u64)>,
-    /// Since when some server has had no room for overwrites, and whether that is within [`GRACE`].
-    short_since: Option<Instant>,
+    /// The figures of the last review, if it found so much room that the next one can wait.
+    calm: Option<Calm>,
+    /// The lowest allowance of any server and since when it holds, if it has no reserve.
+    short_since: Option<(Allowance, Instant)>,
+    /// Whether that time is within [`GRACE`].
     pub(crate) is_short_lately: bool,
     pub(crate) bug: Option<SpaceBug>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Calm {
+    free: u64,
+    logged: u64,
+    state: u64,
 }
 
 impl Default for DiskSpace {
@@ -58,6 +70,7 @@ impl Default for DiskSpace {
             missing: 0,
             is_plenty: true,
             credit: None,
+            calm: None,
             short_since: None,
             is_short_lately: false,
             bug: None,
@@ -116,13 +129,19 @@ impl Groups {
     /// Measures the disk, and returns the position below which the journal must be replaced now.
     pub(crate) fn crowded_below(&mut self, cx: &Cx<'_>, journal: &Journal) -> Option<u64> {
         let room = self.room(cx);
+        self.space.calm.take_if(|calm| {
+            let change = room.free.unwrap_or(0).abs_diff(calm.free);
+            change.max(journal.logged - calm.logged) > REVIEW_INTERVAL * room.unit
+        });
         let budget = &mut self.space.budget;
         budget.measure(cx.now(), room, journal.size_on_disk(), cx.unsaved() == 0);
         if journal.is_compacting() {
             return None;
         }
-        if Self::is_roomy(room, journal) {
-            budget.note_no_compaction(journal.logged, journal.size() as u64);
+        let calm = self.space.calm.map(|calm| calm.state);
+        if let Some(state) = calm.or(Self::is_roomy(room, journal).then_some(journal.size() as u64))
+        {
+            budget.note_no_compaction(journal.logged, state);
             return None;
         }
         let (state, undecided) = self.stored_sizes();
@@ -131,8 +150,8 @@ impl Groups {
             return None;
         }
         let fit = |size: u64| room.missing_to_compact(size + undecided) == 0;
-        if !fit(state) {
-            let cut = journal.affordable_cut(|owner| self.checkpoint_size(owner), fit);
+        if !fit(state) && !self.space.budget.is_freeing() {
+            let cut = journal.affordable_cut(|owner| self.checkpoint_size(owner), fit, room.unit);
             return cut.filter(|cut| *cut > journal.crowded);
         }
         let wants_room = self
@@ -156,9 +175,10 @@ impl Groups {
     ) {
         let room = self.room(cx);
         let had_limit = self.space.credit.take().is_some();
-        self.space.allowance = room.free.map_or(Allowance::UNLIMITED, Allowance::Growth);
-        self.space.missing = 0;
-        if !Self::is_roomy(room, journal) {
+        if Self::is_roomy(room, journal) {
+            self.space.allowance = room.free.map_or(Allowance::UNLIMITED, Allowance::Growth);
+            self.space.missing = 0;
+        } else if self.space.calm.is_none() {
             self.ration(cx, room, journal);
         }
         if had_limit || self.space.credit.is_some() {
@@ -175,9 +195,11 @@ impl Groups {
         let reports = peers.iter().filter_map(|peer| Some(peer.space?.allowance));
         let least = reports.fold(space.allowance, Allowance::min);
         space.is_plenty = least >= Allowance::plenty(room.unit);
-        let since = space.short_since.unwrap_or(cx.now());
-        space.short_since = (least < Allowance::Overwrites).then_some(since);
-        space.is_short_lately = least == Allowance::Deletes && cx.now().since(since) < GRACE;
+        let unchanged = space.short_since.filter(|(before, _)| *before == least);
+        let since = unchanged.map_or(cx.now(), |(_, since)| since);
+        space.short_since = (least < Allowance::Reserve).then_some((least, since));
+        space.is_short_lately = (Allowance::Deletes..Allowance::Reserve).contains(&least)
+            && cx.now().since(since) < GRACE;
     }
 
     fn ration(&mut self, cx: &Cx<'_>, room: Room, journal: &Journal) {
@@ -202,7 +224,16 @@ impl Groups {
         }
         self.space.allowance = allowance;
         self.space.missing = missing;
-        self.space.credit = room.free.map(|free| (credit, free));
+        let (free, logged) = (room.free.unwrap_or(0), journal.logged);
+        if allowance.min(Allowance::Growth(4 * credit.proposing)) >= Allowance::plenty(room.unit) {
+            self.space.calm = Some(Calm {
+                free,
+                logged,
+                state,
+            });
+        } else {
+            self.space.credit = Some((credit, free));
+        }
     }
 
     /// Returns the allowance of a server, or `None` if it is down.
@@ -268,15 +299,11 @@ impl Groups {
     /// command that `what` names. A server that is down, or reports no free space, passes.
     pub(in crate::server) fn check_room(
         &self,
-        cx: &Cx<'_>,
         peers: &Peers,
         what: &str,
         sizes: &BTreeMap<u32, u64>,
     ) -> Result<(), String> {
-        let room = self.room(cx);
         for (&server, &size) in sizes.iter().filter(|(_, size)| **size > 0) {
-            // The margin that a server keeps grows with its state.
-            let size = size.saturating_add(room.margin(size).min(size) / 2);
             let needed = Allowance::for_growth(usize::try_from(size).unwrap_or(usize::MAX));
             self.check_server(peers, server, what, needed)?;
         }
@@ -304,7 +331,6 @@ impl Groups {
     /// through the log of their new shard, and no move can pause without holding up calls.
     pub(in crate::server) fn check_room_for_moves(
         &self,
-        cx: &Cx<'_>,
         peers: &Peers,
         next: &Table,
     ) -> Result<(), String> {
@@ -323,7 +349,7 @@ impl Groups {
                 *size = size.saturating_add(share);
             }
         }
-        self.check_room(cx, peers, "changing the number of shards", &sizes)
+        self.check_room(peers, "changing the number of shards", &sizes)
     }
 
     /// Checks that a part of an import, which needs `needed` of a group's servers, leaves room for
