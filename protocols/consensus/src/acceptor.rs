@@ -29,6 +29,8 @@ pub(crate) struct Acceptor<V> {
     pub(crate) is_full: bool,
     /// See [`Credit::storing`](crate::Credit::storing). Without any, proposals are ignored too.
     pub(crate) credit: u64,
+    /// Whether they are ignored whatever the credit is.
+    pub(crate) is_closed: bool,
 }
 
 /// An answer that waits until a record is durable.
@@ -217,7 +219,7 @@ impl<V: Value> Acceptor<V> {
             if !self.unsynced.contains(&Some(answer)) {
                 self.answer(out, log, answer);
             }
-        } else if !self.is_full && self.credit > 0 {
+        } else if !self.is_full && !self.is_closed && self.credit > 0 {
             spend(&mut self.credit, value.size());
             self.promised = ballot;
             let record = Record::Accepted(slot, ballot, value.clone());

@@ -61,6 +61,8 @@ pub struct Credit {
     /// For those that it accepts or learns. A follower that drops values falls behind, so this should
     /// last longer.
     pub storing: u64,
+    /// Whether it may accept values at all. Otherwise it only learns the decided ones.
+    pub accepts: bool,
 }
 
 impl Credit {
@@ -68,6 +70,7 @@ impl Credit {
     pub const UNLIMITED: Self = Self {
         proposing: u64::MAX,
         storing: u64::MAX,
+        accepts: true,
     };
 
     /// Returns what is left after `bytes` of other records.
@@ -76,6 +79,7 @@ impl Credit {
         Self {
             proposing: self.proposing.saturating_sub(bytes),
             storing: self.storing.saturating_sub(bytes),
+            ..self
         }
     }
 }
@@ -337,6 +341,7 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
     pub const fn set_credit(&mut self, credit: Credit) {
         self.credit = credit.proposing;
         self.acceptor.credit = credit.storing;
+        self.acceptor.is_closed = !credit.accepts;
     }
 
     /// Returns whether a kind of credit is used up, of which `offered` has some.
@@ -345,6 +350,7 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
     pub const fn awaits_credit(&self, offered: Credit) -> bool {
         self.credit == 0 && offered.proposing > 0
             || self.acceptor.credit == 0 && offered.storing > 0
+            || self.acceptor.is_closed && offered.accepts
     }
 
     /// Returns the size in bytes of the accepted values that are not decided yet.

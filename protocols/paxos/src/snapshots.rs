@@ -277,7 +277,9 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         let wants_room = self.snapshots.declined.is_some();
         let is_due = compaction.is_due(self.snapshots.size(), self.snapshots.since);
         let Space { budget, logged, .. } = &mut self.space;
-        budget.note_no_compaction(*logged, applied);
+        if is_due || !budget.is_freeing() {
+            budget.note_no_compaction(*logged, applied);
+        }
         let is_crowded = budget.begin_compaction(room, size, wants_room, *logged, || is_due);
         if !is_due && (!is_crowded || self.rules.breaks(Defect::CompactedLate)) {
             return;

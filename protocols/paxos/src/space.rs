@@ -132,8 +132,9 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         let compacted = self.compacted_size();
         let is_unwritten = self.snapshots.next_chunk().is_some();
         let left = is_compacting.then_some(if is_unwritten { size } else { 0 });
-        let Space { budget, logged, .. } = &self.space;
-        let credit = budget.credit(room, compacted, *logged, left);
+        let Space { budget, logged, .. } = &mut self.space;
+        let sizes = (size, self.consensus.undecided_size());
+        let credit = budget.credit(cx.now(), room, sizes, *logged, left);
         self.consensus.set_credit(credit);
         self.space.shortage.for_maintenance = self.snapshots.missing_space(room, compacted);
         // A service without a quota has no error with which to refuse growth.

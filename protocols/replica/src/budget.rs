@@ -21,6 +21,9 @@ pub const LOW_DISK: &str =
 const PADDING: u64 = 384;
 /// If an idle disk reports no change for this long, the discarded records have freed no file.
 const FREEING_TIME: Duration = Duration::from_millis(1_000);
+/// How long a log waits for decisions that would let its checkpoint fit. After a change of leader,
+/// they need it to accept the values again.
+const DECISION_TIME: Duration = Duration::from_millis(1_000);
 /// An allowance of this many [units](Room::unit) covers all the writes that can be in flight.
 const PLENTY: u64 = 512;
 
@@ -159,6 +162,8 @@ pub struct Budget {
     compacted_at: Option<(u64, u64)>,
     /// The same two figures when the current compaction began.
     before: (u64, u64),
+    /// Since when only undecided values keep a checkpoint from fitting.
+    undecided_since: Option<Instant>,
 }
 
 #[derive(Clone, Copy, Debug, Hash)]
@@ -243,12 +248,27 @@ impl Budget {
     }
 
     /// Returns how much the log may grow without taking the room of a compaction: of the current one,
-    /// if that has `left` bytes to write, and of the next.
-    #[must_use]
-    pub fn credit(&self, room: Room, state: u64, logged: u64, left: Option<u64>) -> Credit {
+    /// if that has `left` bytes to write, and of the next. A checkpoint has the `applied` state and
+    /// the `undecided` values.
+    pub fn credit(
+        &mut self,
+        now: Instant,
+        room: Room,
+        (applied, undecided): (u64, u64),
+        logged: u64,
+        left: Option<u64>,
+    ) -> Credit {
         let Some(free) = room.free else {
             return Credit::UNLIMITED;
         };
+        let state = applied + undecided;
+        let awaits_decisions = left.is_none()
+            && room.missing_to_compact(applied) == 0
+            && room.missing_to_compact(state) > 0;
+        self.undecided_since = awaits_decisions.then_some(self.undecided_since.unwrap_or(now));
+        let accepts = self
+            .undecided_since
+            .is_none_or(|since| now.since(since) >= DECISION_TIME);
         let (logged_before, state_before) = self.before;
         // Each byte of the log may also join the state.
         let credit = |margin: u64| match left {
@@ -264,8 +284,9 @@ impl Budget {
         };
         let margin = room.margin(state);
         Credit {
-            proposing: credit(margin),
+            proposing: if accepts { credit(margin) } else { 0 },
             storing: credit(margin / 2),
+            accepts,
         }
     }
 

@@ -45,7 +45,7 @@ impl Room {
     /// that harder, so it needs less: the log [runs out of credit](crate::budget::Budget::credit) instead.
     #[must_use]
     pub fn missing_to_compact(self, size: u64) -> u64 {
-        let needed = size.saturating_add(self.reserve(size) / 4 + self.unit / 4);
+        let needed = size.saturating_add(self.reserve(size) / 8 + self.unit / 4);
         self.free.map_or(0, |free| needed.saturating_sub(free))
     }
 
@@ -53,7 +53,7 @@ impl Room {
     /// less than [`fits`](Self::fits), so that a few other writes do not end the copy.
     #[must_use]
     pub fn can_finish(self, size: u64, left: u64) -> bool {
-        let needed = left.saturating_add(self.reserve(size) / 8);
+        let needed = left.saturating_add(self.reserve(size) / 16);
         self.free.is_none_or(|free| needed <= free)
     }
 }

@@ -61,15 +61,19 @@ impl Server {
         }
     }
 
+    fn is_held(&mut self, left: u64) -> bool {
+        let (room, sizes) = (self.room(), (self.state, 0));
+        let credit = self
+            .budget
+            .credit(Instant::ZERO, room, sizes, self.logged, Some(left));
+        credit.proposing == 0
+    }
+
     /// Returns whether the write is admitted.
     fn write(&mut self, added: u64, freed: u64) -> bool {
         self.maintain(self.pace * added.max(1 << 10));
         while let Some((left, _)) = self.checkpoint
-            && self
-                .budget
-                .credit(self.room(), self.state, self.logged, Some(left))
-                .proposing
-                == 0
+            && self.is_held(left)
         {
             self.maintain(UNIT);
         }

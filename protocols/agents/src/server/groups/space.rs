@@ -210,7 +210,8 @@ impl Groups {
         let mut replicas = self.replicas.iter().flatten();
         let open: u64 = replicas.clone().map(Replica::checkpoint_left).sum();
         let left = is_compacting.then(|| open + self.size_below(journal, journal.crowded));
-        let credit = budget.credit(room, state + undecided, journal.logged, left);
+        let budget = &mut self.space.budget;
+        let credit = budget.credit(cx.now(), room, (state, undecided), journal.logged, left);
         // Servers that share a disk take turns, and must not use up the room for that meanwhile.
         if replicas.any(Replica::checkpoint_waits_for_room) {
             allowance = allowance.min(Allowance::Deletes);
