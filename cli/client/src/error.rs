@@ -66,11 +66,17 @@ impl Error {
 
     /// Returns whether each server decides on this error by itself, so that another server may have
     /// accepted the same request.
-    pub(crate) const fn depends_on_server(&self) -> bool {
+    pub(crate) fn depends_on_server(&self) -> bool {
         matches!(
             self.code,
             ErrorCode::Invalid | ErrorCode::TooLong | ErrorCode::Forbidden
-        )
+        ) || self.is_low_disk()
+    }
+
+    /// Returns whether a server has refused for lack of disk space, without asking the log. The quota
+    /// has the same code.
+    pub(crate) fn is_low_disk(&self) -> bool {
+        self.code == ErrorCode::Full && self.message.contains("low on disk space")
     }
 
     /// Returns whether the cause may be a server of an earlier release, which lacks the command.

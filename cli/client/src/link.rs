@@ -179,8 +179,7 @@ impl Link {
                 Ok(Err(error)) => {
                     // A chat request has two lines, and the next call would get the second reply.
                     self.connection.take_if(|_| self.service == Service::Chat);
-                    // A server that is low on disk space refuses without asking the log.
-                    let is_open = error.code == ErrorCode::Full && call.is_in_doubt;
+                    let is_open = error.is_low_disk() && call.is_in_doubt;
                     return Err(if is_open { error.in_doubt() } else { error });
                 }
                 Err(error) => error,

@@ -247,10 +247,6 @@ impl Requests {
                 }
             }
             Err(error) if error.depends_on_server() => self.give_up(id, error),
-            Err(error) if error.code == ErrorCode::Full && request.is_in_doubt => {
-                // A server that is low on disk space refuses without asking the log.
-                self.give_up(id, error);
-            }
             outcome => {
                 // A recreated group of an earlier release may have given the id to another client.
                 let is_rejected =

@@ -76,6 +76,11 @@ def parse(text: str, *, has_codes: bool) -> Error:
     return _BY_CODE[code](message) if code in _BY_CODE else RejectedError(text)
 
 
+def is_low_disk(error: Error) -> bool:
+    """Whether a server has refused for lack of disk space, without asking the log. The quota has the same code."""
+    return isinstance(error, FullError) and "low on disk space" in str(error)
+
+
 def is_loss_of(session: int, error: ExpiredError) -> bool:
     """Returns whether the servers no longer have this session. A lease expires with the same code."""
     return str(error).startswith(f"{_NO_SESSION} {session}")

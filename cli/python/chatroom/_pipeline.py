@@ -14,12 +14,12 @@ from ._errors import (
     Error,
     ExpiredError,
     ForbiddenError,
-    FullError,
     InvalidError,
     RejectedError,
     TooLongError,
     UnavailableError,
     is_loss_of,
+    is_low_disk,
 )
 from ._link import Call, Core, Link, Repeat
 from ._request import Kind, Request, Session
@@ -159,8 +159,8 @@ class Pipeline(Core):
             if session and isinstance(error, UnavailableError):
                 request.doubts -= 1
             raise
-        except (InvalidError, TooLongError, ForbiddenError, FullError) as error:
-            # One server may decide these alone, so another one may have accepted the request.
+        except (InvalidError, TooLongError, ForbiddenError) as error:
+            # One server decides these alone, so another one may have accepted the request.
             request.doubts -= 1
             request.finish(request.failure(error))
         except ExpiredError as error:
@@ -174,6 +174,10 @@ class Pipeline(Core):
                 request.finish(request.failure(error))
             request.session = None
         except Error as error:
+            if is_low_disk(error):
+                request.doubts -= 1
+                request.finish(request.failure(error))
+                return
             # A new group of an earlier release may have given the id to somebody else.
             if isinstance(error, RejectedError) and self.link.service.agent is None:
                 self._sessions = [other for other in self._sessions if other is not session]

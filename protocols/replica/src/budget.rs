@@ -14,7 +14,7 @@ use chatroom_consensus::Credit;
 use chatroom_core::{ProtocolGauge, Warning};
 use chatroom_machine::{Duration, Instant};
 
-/// The reason with which a write is refused, or has to wait.
+/// The reason with which a write is refused, or has to wait. Clients look for "low on disk space".
 pub const LOW_DISK: &str =
     "the servers are low on disk space: delete data, or free as much as `chatroom status` says";
 /// About how many bytes the files of a log need for each sync, beyond its records.
