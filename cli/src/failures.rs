@@ -6,12 +6,16 @@ use crate::failure::Failure;
 use crate::output::{print_line, shell_path};
 use chatroom_sim::failure::Failure as FailedRun;
 use chatroom_sim::generate::Profile;
-use chatroom_sim::shrink::Budget;
-use chatroom_sim::subject::AnySubject;
+use chatroom_sim::observer::Violation;
+use chatroom_sim::plan::Plan;
+use chatroom_sim::subject::{AnySubject, sweep_seed};
 use clap::Args;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+
+/// The note of a saved plan that has the options with which it failed.
+const OPTIONS: &str = "options";
 
 /// Where plans of failing runs are saved.
 #[derive(Debug, Args)]
@@ -61,27 +65,66 @@ pub fn report_failure(
     profile: Profile,
     folder: &Path,
 ) -> Result<ExitCode, Failure> {
-    match FailedRun::of_seed(
-        subject,
-        seed,
-        profile,
-        Budget::default(),
-        &replay(program, subject),
-    ) {
-        Some(mut failed) => {
-            failed
-                .save(folder)
-                .map_err(|error| write_error(folder, &error))?;
-            print_failure(failed)?;
-            let options = subject.options();
-            print_line(format_args!(
-                "full plan: {program} run{options} --seed {seed} --profile {profile} --output FILE"
-            ))?;
-            Ok(ExitCode::FAILURE)
-        }
-        None => Err(Failure::denied(
+    let Some(violation) = sweep_seed(subject, seed, profile).violation else {
+        return Err(Failure::denied(
             format!("seed {seed} violated a property, but passed when it ran again"),
             format!("the run is not deterministic: `{program} check-determinism` finds such seeds"),
-        )),
+        ));
+    };
+    report_violation(subject, program, (seed, profile), violation, folder)
+}
+
+/// Shrinks and saves the plan of a seed that was seen to cause `violation`, and prints the failure.
+pub(crate) fn report_violation(
+    subject: &dyn AnySubject,
+    program: &str,
+    (seed, profile): (u64, Profile),
+    violation: Violation,
+    folder: &Path,
+) -> Result<ExitCode, Failure> {
+    let replay = replay(program, subject);
+    let mut failed = FailedRun::of_violation(subject, seed, profile, violation, &replay);
+    let options = subject.options();
+    if !options.is_empty() && !options.contains(char::is_control) {
+        failed
+            .plan
+            .notes
+            .insert(OPTIONS.into(), options.trim().into());
     }
+    let view = failed.save(folder).and_then(|()| failed.save_view(subject));
+    let view = view.map_err(|error| write_error(folder, &error))?;
+    let unfinished = failed.path.clone().filter(|_| failed.is_unfinished);
+    print_failure(failed)?;
+    if let Some(path) = unfinished {
+        let path = shell_path(&path);
+        print_line(format_args!(
+            "shrink further: {program} shrink{options} {path} --time 60s"
+        ))?;
+    }
+    if let Some(path) = view {
+        print_line(format_args!("view: {}", path.display()))?;
+    }
+    print_line(format_args!(
+        "full plan: {program} run{options} --seed {seed} --profile {profile} --output FILE"
+    ))?;
+    Ok(ExitCode::FAILURE)
+}
+
+/// Returns a remark if a plan was saved for options or injected bugs that are not in effect.
+pub(crate) fn inactive_options(subject: &dyn AnySubject, plan: &Plan) -> Option<String> {
+    let options = subject.options();
+    let is_active = |word: &str| options.split([' ', '=']).any(|given| given == word);
+    if let Some(saved) = plan.notes.get(OPTIONS) {
+        let is_same = saved.split([' ', '=']).all(is_active);
+        return (!is_same)
+            .then(|| format!("this plan failed with `{saved}`, which is not in effect"));
+    }
+    // This note lists pairs of a bug and the property that it violates.
+    let found = plan.notes.get("finds")?.split(',');
+    let bugs: Vec<_> = found
+        .filter_map(|pair| pair.split_whitespace().next())
+        .collect();
+    let names = bugs.join(" or ");
+    (!bugs.into_iter().any(is_active))
+        .then(|| format!("this plan exposes the injected bug {names}, which is not active"))
 }

@@ -7,7 +7,7 @@
 
 use crate::failure::Failure;
 pub use crate::failures::{Failures, report_failure, write_error};
-use crate::failures::{print_failure, replay};
+use crate::failures::{inactive_options, print_failure, replay, report_violation};
 use crate::input;
 pub use crate::input::duration;
 use crate::output::{print, print_error, print_line, shell_path};
@@ -66,9 +66,10 @@ pub struct Shrink {
     /// Write the smaller plan to FILE instead of overwriting PLAN.
     #[arg(long = "into", visible_alias = "output", value_name = "FILE")]
     output: Option<PathBuf>,
-    /// The time limit for trying smaller plans.
-    #[arg(long, value_parser = duration, default_value = "10s")]
-    time: Duration,
+    /// Try smaller plans for this long. By default the limit is an amount of simulated work, so the
+    /// result does not depend on the computer.
+    #[arg(long, value_parser = duration)]
+    time: Option<Duration>,
 }
 
 /// Run a saved plan and print every event.
@@ -190,7 +191,7 @@ impl Run {
     /// Runs the command.
     ///
     /// # Errors
-    /// If a file cannot be written, or a failure does not recur when the seed runs again.
+    /// If a file cannot be written.
     pub fn run(
         &self,
         subject: &(dyn AnySubject + Sync),
@@ -201,9 +202,9 @@ impl Run {
                 .map_err(|error| write_error(path, &error))?;
         }
         let checked = run_seed(subject, self.seed, self.profile);
-        if checked.verdict.violation.is_some() {
-            let folder = &self.failures.failures;
-            return report_failure(subject, program, self.seed, self.profile, folder);
+        if let Some(violation) = checked.verdict.violation {
+            let (seed, folder) = ((self.seed, self.profile), &self.failures.failures);
+            return report_violation(subject, program, seed, violation, folder);
         }
         warn_of_undecided(checked.verdict.sometimes.get(UNDECIDED));
         print_line(format_args!(
@@ -246,6 +247,9 @@ impl Replay {
         let checked = judge(subject, plan).map_err(invalid_plan)?;
         if checked.verdict.violation.is_none() {
             warn_of_undecided(checked.verdict.sometimes.get(UNDECIDED));
+            if let Some(remark) = inactive_options(subject, plan) {
+                print_error(format!("note: {remark}\n").as_bytes());
+            }
             print_line(format_args!(
                 "no violation in {} events, hash {:016x}",
                 checked.verdict.events, checked.hash
@@ -261,6 +265,11 @@ impl Replay {
         if let Some(mut failed) = failed.map_err(invalid_plan)? {
             failed.path = Some(self.plan.clone());
             print_failure(failed)?;
+        } else if let Some(Violation { property, text, .. }) = checked.verdict.violation {
+            print_line(format_args!(
+                "seed {} violates {property}\n  {text}\nnote: the plan passed when it ran again, so the protocol or a property is nondeterministic",
+                plan.seed
+            ))?;
         }
         Ok(ExitCode::FAILURE)
     }
@@ -286,10 +295,10 @@ impl Shrink {
                 "only a failing plan can be shrunk",
             ));
         };
-        let budget = Budget {
-            time: self.time,
-            ..Budget::default()
-        };
+        let runs = u64::MAX;
+        let budget = self
+            .time
+            .map_or_else(Budget::default, |time| Budget { runs, time });
         let property = violation.property;
         let shrunk = shrink_plan(subject, &plan, property, budget);
         let into = self.output.as_ref().unwrap_or(&self.plan);
@@ -309,6 +318,12 @@ impl Shrink {
             replay(program, subject),
             shell_path(into)
         ))?;
+        if !shrunk.minimal {
+            let (options, into) = (subject.options(), shell_path(into));
+            print_line(format_args!(
+                "shrink further: {program} shrink{options} {into} --time 60s"
+            ))?;
+        }
         Ok(ExitCode::SUCCESS)
     }
 }

@@ -1,9 +1,11 @@
 //! Sweeps over many seeds, on one machine or several: [`SweepSeeds`] runs all seeds or one shard of
 //! them, [`Merge`] combines the reports of all shards.
 
+mod groups;
+
 use crate::activity::ActivityReport;
 use crate::failure::Failure;
-use crate::failures::{Failures, report_failure};
+use crate::failures::{Failures, report_violation};
 use crate::input::{self, duration};
 use crate::output::{print_error, print_line};
 use chatroom_sim::generate::Profile;
@@ -12,6 +14,7 @@ use chatroom_sim::subject::{AnySubject, sweep_seed};
 use chatroom_sim::sweep::{SEEDS_FOR_ALL_CASES, Sweep, SweepReport};
 use chatroom_simulation::advice::warn_of_undecided;
 use clap::Args;
+use groups::{Group, Groups};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -47,6 +50,13 @@ pub struct SweepSeeds {
     /// chaos for each seed).
     #[arg(long, default_value_t = Profile::Swarm)]
     profile: Profile,
+    /// Continue after a violation. Failures are grouped by their property and the place of the
+    /// assertion, and the first of each group is shrunk and reported.
+    #[arg(long)]
+    keep_going: bool,
+    /// Print the counters of coverage even if a property is violated.
+    #[arg(long)]
+    coverage: bool,
     /// Print the report as one line of JSON for `merge`. The sweep then exits with 0 even if a
     /// property was violated, and `merge` reports the failure.
     #[arg(long)]
@@ -139,6 +149,9 @@ struct ShardReport {
     /// How often each coverage case (a situation that the sweep should reach) occurred.
     cases: BTreeMap<String, u64>,
     failure: Option<FailedSeed>,
+    /// With `--keep-going`, the groups of failures.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    groups: Vec<Group>,
     /// Absent from the reports of earlier releases.
     activity: Option<ActivityReport>,
 }
@@ -152,7 +165,7 @@ struct FailedSeed {
 }
 
 impl ShardReport {
-    /// Prints the numbers of seeds and events, the time taken, and the count of each coverage case.
+    /// Prints the numbers of seeds and events, and the time taken.
     fn print_summary(&self, of: impl std::fmt::Display, by: &str) -> Result<(), Failure> {
         print_line(format_args!(
             "{} seeds{of}, {} events, {} simulated seconds, in {:.1} s{by}",
@@ -160,7 +173,10 @@ impl ShardReport {
             self.events,
             self.simulated_us / 1_000_000,
             Duration::from_millis(self.took_ms).as_secs_f64()
-        ))?;
+        ))
+    }
+
+    fn print_cases(&self) -> Result<(), Failure> {
         for (case, count) in &self.cases {
             print_line(format_args!("{count:>12}  {case}"))?;
         }
@@ -170,6 +186,7 @@ impl ShardReport {
     /// Prints the verdict for a sweep without a violation. A sweep of at least
     /// [`SEEDS_FOR_ALL_CASES`] seeds still fails if a coverage case never occurred.
     fn print_verdict(&self) -> Result<ExitCode, Failure> {
+        self.print_cases()?;
         // Users' scripts compare the whole standard output of a passing sweep.
         if let Some(activity) = &self.activity {
             print_error(activity.to_string().as_bytes());
@@ -198,6 +215,7 @@ impl ShardReport {
         self.events += other.events;
         self.simulated_us += other.simulated_us;
         self.took_ms += other.took_ms;
+        groups::merge(&mut self.groups, &other.groups);
         // A sum over only some shards could wrongly list a fault as never injected.
         let both = self.activity.take().zip(other.activity.as_ref());
         self.activity = both.map(|(sum, other)| sum.plus(other));
@@ -211,8 +229,7 @@ impl SweepSeeds {
     /// Runs the command.
     ///
     /// # Errors
-    /// If there is no seed to run, a failure does not recur when its seed runs again, or the result
-    /// cannot be written.
+    /// If there is no seed to run, or the result cannot be written.
     pub fn run(
         &self,
         subject: &(dyn AnySubject + Sync),
@@ -228,7 +245,10 @@ impl SweepSeeds {
                 "give more --seeds or a smaller N in --shard I/N",
             ));
         }
-        let swept = self.sweep(subject, &seeds);
+        let groups = Groups::default();
+        let swept = self.sweep(subject, &seeds, &groups);
+        let (groups, mut failures) = groups.finish();
+        failures.extend(swept.first);
         if swept.seeds == 0 {
             return Err(Failure::denied(
                 "the time ran out before the first seed started",
@@ -250,11 +270,12 @@ impl SweepSeeds {
             took_ms: swept.took.as_millis().try_into().unwrap_or(u64::MAX),
             cases: cases.map(|(case, n)| (case.to_owned(), n)).collect(),
             activity: ActivityReport::new(&swept.sometimes.activity),
-            failure: swept.first.map(|(seed, violation)| FailedSeed {
-                seed,
+            failure: failures.first().map(|(seed, violation)| FailedSeed {
+                seed: *seed,
                 property: violation.property.to_owned(),
-                text: violation.text,
+                text: violation.text.clone(),
             }),
+            groups,
         };
         if self.json {
             print_line(
@@ -263,16 +284,30 @@ impl SweepSeeds {
             return Ok(ExitCode::SUCCESS);
         }
         report.print_summary(format_args!(" of {}", self.profile), "")?;
-        match report.failure {
-            Some(FailedSeed { seed, .. }) => {
-                let folder = &self.failures.failures;
-                report_failure(subject, program, seed, self.profile, folder)
-            }
-            None => report.print_verdict(),
+        if failures.is_empty() {
+            return report.print_verdict();
         }
+        groups::print(&report.groups)?;
+        for (seed, violation) in failures {
+            if self.keep_going {
+                print_line("")?;
+            }
+            let folder = &self.failures.failures;
+            report_violation(subject, program, (seed, self.profile), violation, folder)?;
+        }
+        if self.coverage {
+            print_line("coverage:")?;
+            report.print_cases()?;
+        }
+        Ok(ExitCode::FAILURE)
     }
 
-    fn sweep(&self, subject: &(dyn AnySubject + Sync), seeds: &Range<u64>) -> SweepReport {
+    fn sweep(
+        &self,
+        subject: &(dyn AnySubject + Sync),
+        seeds: &Range<u64>,
+        groups: &Groups,
+    ) -> SweepReport {
         let style = "{elapsed_precise} {wide_bar} {pos}/{len} seeds, {per_sec}, {eta} left";
         // Drawn only on a terminal.
         let bar = ProgressBar::new(seeds.end - seeds.start);
@@ -284,10 +319,16 @@ impl SweepSeeds {
             jobs: self.jobs.into(),
             time: self.time,
         };
-        let swept = sweep.run(
-            |seed| sweep_seed(subject, seed, self.profile),
-            &mut |swept: &SweepReport| bar.set_position(swept.seeds),
-        );
+        let run = |seed| {
+            let mut verdict = sweep_seed(subject, seed, self.profile);
+            if let Some(violation) = verdict.violation.take_if(|_| self.keep_going) {
+                groups.add(seed, violation);
+            }
+            verdict
+        };
+        let swept = sweep.run(run, &mut |swept: &SweepReport| {
+            bar.set_position(swept.seeds)
+        });
         bar.finish_and_clear();
         swept
     }
@@ -403,6 +444,7 @@ fn verdict(mut reports: Vec<ShardReport>) -> Result<ExitCode, Failure> {
         .iter()
         .filter_map(|report| report.failure.as_ref())
         .collect();
+    groups::print(&total.groups)?;
     for failure in &failures {
         print_line(format_args!(
             "seed {} violates {}: {}\nreplay: {} --seed {}",
@@ -414,6 +456,7 @@ fn verdict(mut reports: Vec<ShardReport>) -> Result<ExitCode, Failure> {
     }
     let missing = missing(&total.sweep, &reports);
     if !missing.is_empty() {
+        total.print_cases()?;
         let ranges: Vec<_> = missing.iter().map(|range| format!("{range:?}")).collect();
         print_line(format_args!(
             "these seeds were not run: {}",
@@ -527,6 +570,7 @@ mod tests {
             took_ms: 0,
             cases: BTreeMap::new(),
             failure: None,
+            groups: Vec::new(),
             activity: None,
         }
     }

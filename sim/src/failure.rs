@@ -2,6 +2,7 @@
 //! that replays it.
 
 mod causes;
+mod divergence;
 mod messages;
 mod rows;
 mod timeline;
@@ -11,10 +12,13 @@ use crate::observer::Violation;
 use crate::plan::{Plan, PlanError};
 use crate::shrink::Budget;
 use crate::subject::{AnySubject, judge, record, shrink_plan};
+use crate::trace::Recorder;
+use crate::view::{Page, html};
 use std::fmt;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 /// How many bytes are shown of the start of a violation's text. A checker may quote a whole history.
 const REASON_HEAD: usize = 1_700;
@@ -40,6 +44,21 @@ pub struct Failure {
     pub path: Option<PathBuf>,
     /// The command that replays the plan, without the path.
     pub replay: String,
+    /// Whether shrinking has used up its budget, so that a smaller plan may fail too.
+    pub is_unfinished: bool,
+    /// If the runs of the plan differ, where they do.
+    pub divergence: Option<String>,
+    recording: Recording,
+}
+
+/// The run that the timeline shows, unless the violation did not recur.
+#[derive(Clone)]
+struct Recording(Option<Arc<Recorder>>);
+
+impl fmt::Debug for Recording {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Recording").finish_non_exhaustive()
+    }
 }
 
 impl Failure {
@@ -58,17 +77,58 @@ impl Failure {
             return Ok(None);
         };
         let shrunk = shrink_plan(subject, plan, violation.property, budget);
-        let (recorder, again) = record(subject, &shrunk.plan)?;
-        let violation = again.unwrap_or(violation);
-        Ok(Some(Self {
+        let mut failure = Self::unrecorded(shrunk.plan, violation, replay);
+        failure.runs = shrunk.runs;
+        failure.is_unfinished = budget.runs > 0 && !shrunk.minimal;
+        let (recorder, again) = record(subject, &failure.plan)?;
+        let again = again.filter(|again| again.property == failure.violation.property);
+        if again.is_none()
+            || judge(subject, &failure.plan)?.hash != judge(subject, &failure.plan)?.hash
+        {
+            failure.divergence = Some(divergence::find(subject, &failure.plan));
+        }
+        if let Some(again) = again {
+            failure.lines = timeline::lines(&rows::rows(&recorder, &again), &again.text);
+            failure.violation = again;
+            failure.recording = Recording(Some(recorder.into()));
+        }
+        Ok(Some(failure))
+    }
+
+    fn unrecorded(plan: Plan, violation: Violation, replay: &str) -> Self {
+        Self {
             seed: plan.seed,
-            lines: timeline::lines(&rows::rows(&recorder, &violation), &violation.text),
-            plan: shrunk.plan,
+            plan,
             violation,
-            runs: shrunk.runs,
+            runs: 0,
+            lines: Vec::new(),
             path: None,
             replay: replay.to_owned(),
-        }))
+            is_unfinished: false,
+            divergence: None,
+            recording: Recording(None),
+        }
+    }
+
+    /// Like [`of_seed`](Self::of_seed) with the default budget, for a seed that was `seen` to fail.
+    /// If it does not fail in that way again, the failure has that violation, and no timeline.
+    ///
+    /// # Panics
+    /// If the generator creates a plan that is out of bounds.
+    pub fn of_violation(
+        subject: &dyn AnySubject,
+        seed: u64,
+        profile: Profile,
+        seen: Violation,
+        replay: &str,
+    ) -> Self {
+        let again = Self::of_seed(subject, seed, profile, Budget::default(), replay);
+        let again = again.filter(|again| again.violation.property == seen.property);
+        again.unwrap_or_else(|| {
+            let mut failure = Self::unrecorded(subject.plan(seed, profile), seen, replay);
+            failure.divergence = Some(divergence::find(subject, &failure.plan));
+            failure
+        })
     }
 
     /// Runs the plan of a seed and shrinks it. Returns `None` if it violates no property.
@@ -100,6 +160,28 @@ impl Failure {
         self.path = Some(path);
         Ok(())
     }
+
+    /// Saves the run as an [HTML page](crate::view::html) beside the [saved](Self::save) plan.
+    /// Returns its path, or `None` if there is no such plan, or no run that fails.
+    ///
+    /// # Errors
+    /// A file system error.
+    pub fn save_view(&self, subject: &dyn AnySubject) -> io::Result<Option<PathBuf>> {
+        let (Some(plan), Recording(Some(recorder))) = (&self.path, &self.recording) else {
+            return Ok(None);
+        };
+        let page = Page {
+            title: &format!("A run of {}", plan.display()),
+            plan: Some(&self.plan),
+            recorder,
+            violation: Some(&self.violation),
+            log: &|record| subject.log(record),
+            notes: &[("replay", format!("{} {}", self.replay, plan.display()))],
+        };
+        let path = plan.with_extension("html");
+        fs::write(&path, html(&page))?;
+        Ok(Some(path))
+    }
 }
 
 /// Leaves out the middle of a long text.
@@ -119,6 +201,13 @@ impl fmt::Display for Failure {
         for line in &self.lines {
             writeln!(f, "  {line}")?;
         }
+        if let Some(divergence) = &self.divergence {
+            writeln!(
+                f,
+                "note: the protocol or a property is nondeterministic, so this plan may pass when it \
+                 runs again. Look for hash maps, clocks, random numbers and global state. {divergence}"
+            )?;
+        }
         if self.plan.corrupts_links() {
             writeln!(
                 f,
@@ -134,6 +223,9 @@ impl fmt::Display for Failure {
                 f,
                 "shrunk to a plan of {size} lines on {hosts} servers in {runs} runs"
             )?,
+        }
+        if self.is_unfinished {
+            write!(f, "; the budget ran out, so it may not be minimal")?;
         }
         if let Some(path) = &self.path {
             let path = path.display();

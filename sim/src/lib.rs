@@ -195,3 +195,4 @@ pub mod subject;
 pub mod sweep;
 pub mod trace;
 pub mod view;
+mod wire;

@@ -111,6 +111,15 @@ pub struct Violation {
 }
 
 impl Violation {
+    /// Returns `FILE:LINE:COLUMN`, if the violation is a panic or a failed assertion.
+    #[must_use]
+    pub fn place(&self) -> Option<&str> {
+        let (_, place) = self.text.rsplit_once(", at ")?;
+        let mut parts = place.rsplitn(3, ':');
+        let mut is_number = || parts.next().is_some_and(|part| part.parse::<u32>().is_ok());
+        (is_number() && is_number() && place.contains(".rs:")).then_some(place)
+    }
+
     /// Returns a violation of `property` unless `holds` is true.
     ///
     /// # Errors

@@ -2,14 +2,23 @@
 //!
 //! Plain delta debugging works here for two reasons. Any list of changes is a valid plan, and
 //! random choices are keyed by their purpose, so removing a change does not affect the choices for
-//! unrelated links and hosts. The shrinker removes blocks of changes, halving the block size down
-//! to a single change, and removes whole hosts. It then simplifies the network settings, shortens
-//! the run and rounds the times. It repeats these passes until none makes progress.
+//! unrelated links and hosts. The shrinker first tries large cuts: whole kinds of faults, hosts, and
+//! rounds of faults with their repairs. It then removes blocks of requests and of changes, halving
+//! the block size down to one, simplifies the network settings, shortens the run and rounds the
+//! times. It repeats these passes until none makes progress.
+
+mod parts;
 
 use crate::names::{Client, Host};
 use crate::plan::{Change, Direction, Net, Plan};
 use chatroom_machine::{Duration, Instant};
+use parts::Parts;
+use std::collections::BTreeSet;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::{Duration as StdDuration, Instant as StdInstant};
+
+/// A smaller plan may fail this much later than the original one.
+const SLACK: Duration = Duration::from_millis(1_000);
 
 /// The limits of shrinking.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,11 +30,12 @@ pub struct Budget {
 }
 
 impl Default for Budget {
-    /// 20,000 runs, 10 seconds.
+    /// 20,000 runs. The limit of 45 seconds is only for a very slow protocol, because
+    /// [`shrink_plan`](crate::subject::shrink_plan) also limits the simulated events of this budget.
     fn default() -> Self {
         Self {
             runs: 20_000,
-            time: StdDuration::from_secs(10),
+            time: StdDuration::from_secs(45),
         }
     }
 }
@@ -47,14 +57,16 @@ pub struct Shrunk {
 /// `fails` is called with changed plans only, never with `plan` itself, and must be deterministic.
 /// The result then depends on the plan alone, unless the time budget runs out.
 pub fn shrink(plan: &Plan, budget: Budget, fails: &mut dyn FnMut(&Plan) -> bool) -> Shrunk {
-    shrink_before(plan, plan.phases.end, budget, fails)
+    shrink_before(plan, plan.phases.end, budget, &|| false, fails)
 }
 
-/// Like [`shrink`], but first removes the changes after `failed_at` in a single run.
+/// Like [`shrink`], but first removes the changes after `failed_at` in a single run, and also stops
+/// once `is_exhausted` says so.
 pub(crate) fn shrink_before(
     plan: &Plan,
     failed_at: Instant,
     budget: Budget,
+    is_exhausted: &dyn Fn() -> bool,
     fails: &mut dyn FnMut(&Plan) -> bool,
 ) -> Shrunk {
     let mut shrinker = Shrinker {
@@ -62,13 +74,23 @@ pub(crate) fn shrink_before(
         runs: 0,
         budget,
         begin: StdInstant::now(),
+        passed: BTreeSet::new(),
+        is_exhausted,
         fails,
     };
     shrinker.edit(|plan| plan.events.retain(|event| event.at <= failed_at));
+    // Most candidates pass, and would run to the end.
+    if failed_at + SLACK < plan.phases.end {
+        shrinker.edit(|plan| end_at(plan, failed_at + SLACK));
+    }
     loop {
         let before = shrinker.best.clone();
-        shrinker.drop_events();
+        shrinker.drop_blocks(Parts::kinds);
         shrinker.drop_hosts();
+        shrinker.drop_blocks(Parts::rounds);
+        shrinker.drop_blocks(Parts::requests);
+        shrinker.drop_blocks(Parts::lines);
+        shrinker.heal_at_once();
         shrinker.simplify_net();
         shrinker.shorten();
         shrinker.round_times();
@@ -88,12 +110,17 @@ struct Shrinker<'a> {
     runs: u64,
     budget: Budget,
     begin: StdInstant,
+    /// The hashes of the plans that did not fail.
+    passed: BTreeSet<u64>,
+    is_exhausted: &'a dyn Fn() -> bool,
     fails: &'a mut dyn FnMut(&Plan) -> bool,
 }
 
 impl Shrinker<'_> {
     fn is_spent(&self) -> bool {
-        self.runs >= self.budget.runs || self.begin.elapsed() >= self.budget.time
+        self.runs >= self.budget.runs
+            || self.begin.elapsed() >= self.budget.time
+            || (self.is_exhausted)()
     }
 
     /// Keeps a changed, valid plan if it still fails. Returns whether the plan was kept.
@@ -101,10 +128,17 @@ impl Shrinker<'_> {
         if plan == self.best || plan.check().is_err() {
             return false;
         }
+        let mut hasher = DefaultHasher::new();
+        plan.to_string().hash(&mut hasher);
+        if self.passed.contains(&hasher.finish()) {
+            return false;
+        }
         self.runs += 1;
         let fails = (self.fails)(&plan);
         if fails {
             self.best = plan;
+        } else {
+            self.passed.insert(hasher.finish());
         }
         fails
     }
@@ -119,19 +153,30 @@ impl Shrinker<'_> {
         self.try_plan(plan)
     }
 
-    /// Removes blocks of changes, the last ones first, as the end of a run matters least.
-    fn drop_events(&mut self) {
-        let mut size = self.best.events.len();
+    /// Removes blocks of the plan's parts, the last ones first, as the end of a run matters least.
+    fn drop_blocks(&mut self, parts_of: fn(&Plan) -> Parts) {
+        let mut parts = parts_of(&self.best);
+        let mut size = parts.len();
         while size > 0 {
-            let mut end = self.best.events.len();
+            let mut end = parts.len();
             while end > 0 {
                 let start = end.saturating_sub(size);
-                self.edit(|plan| {
-                    plan.events.drain(start..end);
-                });
-                end = start.min(self.best.events.len());
+                if self.edit(|plan| parts.remove(start..end, plan)) {
+                    parts = parts_of(&self.best);
+                }
+                end = start.min(parts.len());
             }
             size /= 2;
+        }
+    }
+
+    /// Replaces the repairs of each round by one `heal`, which is a single line.
+    fn heal_at_once(&mut self) {
+        let mut round = Parts::rounds(&self.best).len();
+        while let Some(next) = round.checked_sub(1) {
+            let rounds = Parts::rounds(&self.best);
+            self.edit(|plan| rounds.heal(next, plan));
+            round = next;
         }
     }
 

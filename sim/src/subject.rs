@@ -2,6 +2,7 @@
 //! for each seed, a world that creates the machines, and a checker.
 
 mod erased;
+mod recording;
 
 pub use erased::erased;
 
@@ -13,8 +14,13 @@ use crate::plan::{FLOOD_LIMIT_NOTE, Plan, PlanError};
 use crate::shrink::{Budget, Shrunk, shrink, shrink_before};
 use crate::sometimes::Sometimes;
 use crate::sweep::Verdict;
+use crate::sweep::watch::Watch;
 use crate::trace::{Record, Recorder};
 use chatroom_machine::Instant;
+use std::cell::Cell;
+
+/// How many events shrinking may simulate by default. Most protocols need a few seconds for them.
+const DEFAULT_WORK: u64 = 5_000_000;
 
 /// A system under test: a protocol's servers, with a plan generator and a checker.
 pub trait Subject {
@@ -115,17 +121,15 @@ impl<S: Subject> AnySubject for S {
     }
 
     fn judge(&self, plan: &Plan) -> Result<Judged, PlanError> {
-        run_observed(self, plan, None, true).map(judged::<S>)
+        run_observed(self, plan, true).map(judged::<S>)
     }
 
     fn verdict(&self, plan: &Plan) -> Result<Verdict, PlanError> {
-        run_observed(self, plan, None, false).map(|outcome| judged::<S>(outcome).verdict)
+        run_observed(self, plan, false).map(|outcome| judged::<S>(outcome).verdict)
     }
 
     fn record(&self, plan: &Plan) -> Result<(Recorder, Option<Violation>), PlanError> {
-        let outcome = run_observed(self, plan, Some(Recorder::default()), false)?;
-        let recorder = outcome.observer.0.unwrap_or_default();
-        Ok((recorder, outcome.violation))
+        recording::record(self, plan)
     }
 
     fn options(&self) -> String {
@@ -160,26 +164,18 @@ impl Judged {
     }
 }
 
-/// The outcome of a run with an optional recorder and a checker.
-type ObservedOutcome<J> = Outcome<(Option<Recorder>, J)>;
-
-/// Runs a plan with the checker, and with a recorder if there is one.
+/// Runs a plan with the checker.
 fn run_observed<S: Subject>(
     subject: &S,
     plan: &Plan,
-    recorder: Option<Recorder>,
     has_hash: bool,
-) -> Result<ObservedOutcome<S::Judge>, PlanError> {
+) -> Result<Outcome<S::Judge>, PlanError> {
     let completed = subject.after_trial_run(plan);
     let plan = completed.as_ref().unwrap_or(plan);
     plan.check()?;
     let (world, checker) = subject.prepare(plan)?;
-    let is_recorded = recorder.is_some();
-    let mut engine = Engine::new(&world, plan, (recorder, checker));
-    // Of the many runs that find and shrink a failure, only the one that is shown is recorded.
-    if !is_recorded {
-        engine = engine.without_backtrace();
-    }
+    // Of the many runs that find and shrink a failure, only the recorded one prints a backtrace.
+    let engine = Engine::new(&world, plan, checker).without_backtrace();
     Ok(if has_hash {
         engine.run()
     } else {
@@ -187,8 +183,8 @@ fn run_observed<S: Subject>(
     })
 }
 
-fn judged<S: Subject>(outcome: ObservedOutcome<S::Judge>) -> Judged {
-    let mut sometimes = S::sometimes(outcome.observer.1);
+fn judged<S: Subject>(outcome: Outcome<S::Judge>) -> Judged {
+    let mut sometimes = S::sometimes(outcome.observer);
     sometimes.merge(&outcome.exemptions);
     sometimes.activity = outcome.activity;
     Judged {
@@ -239,10 +235,17 @@ pub fn record(
     subject: &dyn AnySubject,
     plan: &Plan,
 ) -> Result<(Recorder, Option<Violation>), PlanError> {
-    subject.record(plan)
+    let (mut recorder, violation) = subject.record(plan)?;
+    // A subject that drives the engine itself has not done this.
+    recorder.name_messages(&|_| None);
+    Ok((recorder, violation))
 }
 
-/// Shrinks a plan while it still violates `property`.
+/// Shrinks a plan while it still violates `property`. If an assertion has failed, it must remain the
+/// same one.
+///
+/// The [default budget](Budget::default) ends after a fixed number of simulated events, so that the
+/// result does not depend on the computer or its load.
 pub fn shrink_plan(
     subject: &dyn AnySubject,
     plan: &Plan,
@@ -251,48 +254,68 @@ pub fn shrink_plan(
 ) -> Shrunk {
     let completed = subject.after_trial_run(plan);
     let plan = completed.as_ref().unwrap_or(plan);
+    if budget.runs == 0 {
+        return shrink(plan, budget, &mut |_| false);
+    }
+    let watch = Watch::new(None);
+    let _watched = watch.enter(plan.seed);
+    let original = (property != FLOOD)
+        .then(|| subject.verdict(plan).ok())
+        .flatten();
+    let violation = original.as_ref().and_then(|it| it.violation.as_ref());
+    let place = violation
+        .filter(|it| it.property == property)
+        .and_then(Violation::place);
+    let work = Cell::new(0);
     let mut fails = |plan: &Plan| {
-        let violation = subject
-            .verdict(plan)
-            .ok()
-            .and_then(|verdict| verdict.violation);
-        violation.is_some_and(|violation| violation.property == property)
+        subject.verdict(plan).is_ok_and(|verdict| {
+            work.set(work.get() + verdict.events);
+            verdict.violation.is_some_and(|violation| {
+                violation.property == property && (place.is_none() || violation.place() == place)
+            })
+        })
     };
-    if property == FLOOD {
-        shrink_flood(plan, budget, &mut fails)
-    } else if budget.runs > 0
-        && let Ok(verdict) = subject.verdict(plan)
-    {
-        shrink_before(
-            plan,
-            Instant::from_micros(verdict.simulated),
-            budget,
-            &mut fails,
-        )
-    } else {
-        shrink(plan, budget, &mut fails)
+    let is_exhausted = || budget == Budget::default() && work.get() >= DEFAULT_WORK;
+    match &original {
+        Some(verdict) => {
+            let failed_at = Instant::from_micros(verdict.simulated);
+            shrink_before(plan, failed_at, budget, &is_exhausted, &mut fails)
+        }
+        None if property == FLOOD => shrink_flood(plan, budget, &is_exhausted, &mut fails),
+        None => shrink(plan, budget, &mut fails),
     }
 }
 
 /// Shrinks a flood. Each run of one takes seconds, so candidates are tried with a fraction of the
 /// limit, and only the result is confirmed with all of it.
-fn shrink_flood(plan: &Plan, budget: Budget, floods: &mut dyn FnMut(&Plan) -> bool) -> Shrunk {
+fn shrink_flood(
+    plan: &Plan,
+    budget: Budget,
+    is_exhausted: &dyn Fn() -> bool,
+    floods: &mut dyn FnMut(&Plan) -> bool,
+) -> Shrunk {
     let low_limit = (plan.flood_limit() / 50).to_string();
     let mut candidates = Vec::new();
-    let mut shrunk = shrink(plan, budget, &mut |candidate| {
-        // A run that is just long enough for the low limit would not reach the real one.
-        if candidate.phases.end < plan.phases.end {
-            return false;
-        }
-        let mut quick = candidate.clone();
-        let key = FLOOD_LIMIT_NOTE.to_owned();
-        quick.notes.insert(key, low_limit.clone());
-        let is_kept = floods(&quick);
-        if is_kept {
-            candidates.push(candidate.clone());
-        }
-        is_kept
-    });
+    let mut shrunk = shrink_before(
+        plan,
+        plan.phases.end,
+        budget,
+        is_exhausted,
+        &mut |candidate| {
+            // A run that is just long enough for the low limit would not reach the real one.
+            if candidate.phases.end < plan.phases.end {
+                return false;
+            }
+            let mut quick = candidate.clone();
+            let key = FLOOD_LIMIT_NOTE.to_owned();
+            quick.notes.insert(key, low_limit.clone());
+            let is_kept = floods(&quick);
+            if is_kept {
+                candidates.push(candidate.clone());
+            }
+            is_kept
+        },
+    );
     // The candidates get ever smaller, and the last ones may flood too little.
     while let Some(candidate) = candidates.last() {
         shrunk.runs += 1;

@@ -1,10 +1,13 @@
 //! A sweep runs many seeds on several threads. The threading cannot affect a run.
 
+pub(crate) mod watch;
+
 use crate::observer::Violation;
 use crate::sometimes::Sometimes;
 use std::ops::Range;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
+use watch::Watch;
 
 /// The number of seeds after which every expected coverage counter of a sweep should be above zero.
 pub const SEEDS_FOR_ALL_CASES: u64 = 2_000;
@@ -62,6 +65,9 @@ impl Sweep {
     /// Runs the seeds in order until one fails, then waits for the runs in progress. Calls
     /// `progress` after each seed.
     ///
+    /// If a run hangs or ends the process, its seed is named on standard error. If it still hangs
+    /// after 30 seconds and the [time](Self::time) is up, the process exits.
+    ///
     /// # Panics
     /// If `run` or `progress` panics.
     #[must_use]
@@ -76,6 +82,7 @@ impl Sweep {
             report: SweepReport::default(),
             progress,
         });
+        let watch = Watch::new(self.time.and_then(|time| begin.checked_add(time)));
         let worker = || {
             loop {
                 let seed = {
@@ -88,7 +95,9 @@ impl Sweep {
                     shared.next = seed + 1;
                     seed
                 };
+                let watched = watch.enter(seed);
                 let verdict = run(seed);
+                drop(watched);
                 let mut shared = shared.lock().expect("another thread of the sweep panicked");
                 let Shared {
                     report, progress, ..

@@ -2,6 +2,7 @@
 //! text, as JSON lines or for ShiViz. Each record has a vector clock, which shows what could have
 //! caused what.
 
+mod messages;
 mod write;
 
 pub use write::{Format, write_json_string};
@@ -131,6 +132,9 @@ pub struct Recorder {
     /// The bytes of each read and write, and the level of each machine's event, by record index.
     pub(crate) payloads: BTreeMap<usize, Box<[u8]>>,
     pub(crate) levels: BTreeMap<usize, Level>,
+    /// The protocol's messages that each read or write between servers completes, once they are
+    /// [named](Self::name_messages).
+    pub(crate) messages: Option<BTreeMap<usize, Vec<String>>>,
     /// See [`narrate`](Self::narrate).
     pub(crate) narration: Vec<(Instant, String, String)>,
 }
@@ -553,7 +557,7 @@ pub(crate) fn shown(bytes: &[u8]) -> String {
     text
 }
 
-fn one_line(text: &str) -> String {
+pub(crate) fn one_line(text: &str) -> String {
     let mut line = String::with_capacity(text.len());
     for each in text.chars() {
         if each.is_control() {

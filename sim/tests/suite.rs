@@ -6,5 +6,6 @@ mod network;
 mod panics;
 mod reports;
 mod storage;
+mod stuck;
 mod tools;
 mod toy;

@@ -185,6 +185,31 @@ fn the_simulator_finds_only_the_planted_bugs() {
     assert!(text.contains("add"), "{text}");
     let replayed = run("counter", &format!("sim replay {plan}"));
     assert!(replayed.status.success(), "{text}{replayed:?}");
+    let remark = String::from_utf8_lossy(&replayed.stderr);
+    assert!(remark.contains("`--no-timer`, which is not in effect"));
+}
+
+#[test]
+fn a_sweep_that_keeps_going_counts_and_reports_each_group() {
+    let folder = folder();
+    let sweep = format!("sim sweep --broken --failures {}", folder.display());
+    let failing = (0..12).filter(|seed| {
+        let one = format!("{sweep} --json --seeds {seed}..{}", seed + 1);
+        text(&run("counter", &one).stdout).contains("no-invention")
+    });
+    let group = format!("\n{} seeds violate no-invention at ", failing.count());
+
+    let output = run("counter", &format!("{sweep} --seeds 0..12 --keep-going"));
+    let said = text(&output.stdout);
+    assert_eq!(output.status.code(), Some(1), "{said}");
+    assert!(
+        said.starts_with("12 seeds") && said.contains(&group),
+        "{said}"
+    );
+    assert!(!said.contains("liveness checked"), "{said}");
+    let views = said.lines().filter_map(|line| line.strip_prefix("view: "));
+    let pages = views.filter(|view| Path::new(view).is_file());
+    assert_eq!(pages.count(), said.matches(", first seed ").count());
 }
 
 /// The guides' excerpts are compiled as part of the examples, or of a documentation test.
@@ -192,6 +217,7 @@ fn the_simulator_finds_only_the_planted_bugs() {
 fn the_guides_to_protocols_quote_real_code() {
     let words = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
     let code = concat!(
+        include_str!("../../cli/tests/typed_messages.rs"),
         include_str!("../../examples/counter/main.rs"),
         include_str!("../../examples/counter/sim.rs"),
         include_str!("../../examples/raft/main.rs"),

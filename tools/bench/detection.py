@@ -6,7 +6,8 @@
     tools/bench/detection.py --program target/debug/examples/raft --table examples/raft/findings.txt
 
 The table lists the bugs, with the options that select servers which can show them. CPU time is that of the whole
-process until the first violation, without shrinking.
+process until the first violation, without shrinking. --reports also shrinks each failure, and measures the lines and
+requests of the shrunk plan and the CPU time of the report.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ import random
 import statistics
 import subprocess
 import sys
+import tempfile
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
@@ -25,6 +27,8 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 # The summary also counts the bugs that a sweep of the gate's size finds.
 QUICK = 200
+# A report is short if its plan has at most this many lines and requests, and it takes at most this many seconds.
+SHORT_LINES, SHORT_REQUESTS, SHORT_SECONDS = 25, 8, 10
 
 
 @dataclass(frozen=True)
@@ -34,11 +38,22 @@ class Bug:
 
 
 @dataclass(frozen=True)
+class Report:
+    lines: int
+    requests: int
+    cpu_seconds: float
+
+    def is_short(self) -> bool:
+        return self.lines <= SHORT_LINES and self.requests <= SHORT_REQUESTS and self.cpu_seconds <= SHORT_SECONDS
+
+
+@dataclass(frozen=True)
 class Search:
     seeds: int
     cpu_seconds: float
     # The violated property, or None if the sweep missed the bug.
     violated: str | None
+    report: Report | None = None
 
 
 def read_table(path: Path) -> list[Bug]:
@@ -46,26 +61,44 @@ def read_table(path: Path) -> list[Bug]:
     return [Bug(row[0], row[3:]) for row in rows if row]
 
 
-def search(program: Path, bug: Bug, first: int, limit: int) -> Search:
-    command = [str(program), "sim", "sweep", "--broken", bug.name, *bug.options, "--json",
-               "--seeds", f"{first}..{first + limit}"]
+def run(command: list[str], expected_status: int) -> tuple[bytes, float]:
+    """Returns the command's output and its CPU time."""
     with subprocess.Popen(command, stdout=subprocess.PIPE) as process:
         assert process.stdout
         output = process.stdout.read()
         # Unlike wait(), this gives the CPU time of one child among several.
         _, status, usage = os.wait4(process.pid, 0)
-    if status:
-        sys.exit(f"error: `{' '.join(command)}` exited with status {os.waitstatus_to_exitcode(status)}")
-    report = json.loads(output)
-    failure = report["failure"]
-    return Search(report["seeds"], usage.ru_utime + usage.ru_stime, failure and failure["property"])
+    if (code := os.waitstatus_to_exitcode(status)) != expected_status:
+        sys.exit(f"error: `{' '.join(command)}` exited with status {code}")
+    return output, usage.ru_utime + usage.ru_stime
+
+
+def measure_report(program: Path, bug: Bug, seed: int) -> Report:
+    with tempfile.TemporaryDirectory() as folder:
+        command = [str(program), "sim", "run", "--broken", bug.name, *bug.options, "--seed", str(seed)]
+        _, seconds = run([*command, "--failures", folder], expected_status=1)
+        lines = [line for line in next(Path(folder).glob("*.plan")).read_text().splitlines() if line.startswith("at ")]
+    said = [line for line in lines if line.split()[2] == "say"]
+    return Report(len(lines), sum(max(1, line.count(r"\n")) for line in said), seconds)
+
+
+def search(program: Path, bug: Bug, seeds: range, has_report: bool) -> Search:
+    command = [str(program), "sim", "sweep", "--broken", bug.name, *bug.options, "--json",
+               "--seeds", f"{seeds.start}..{seeds.stop}"]
+    output, seconds = run(command, expected_status=0)
+    swept = json.loads(output)
+    failure = swept["failure"]
+    report = measure_report(program, bug, failure["seed"]) if failure and has_report else None
+    return Search(swept["seeds"], seconds, failure and failure["property"], report)
 
 
 def row(bug: Bug, searches: list[Search]) -> str:
     seeds = statistics.mean(each.seeds for each in searches)
     seconds = statistics.mean(each.cpu_seconds for each in searches)
     properties = sorted({each.violated or "MISSED" for each in searches})
-    return f"{bug.name:28} {seeds:6.0f} {seconds:8.2f}  {', '.join(properties)}"
+    reports = "".join(f"; {it.lines} lines, {it.requests} requests, {it.cpu_seconds:.1f} s"
+                      for each in searches if (it := each.report))
+    return f"{bug.name:28} {seeds:6.0f} {seconds:8.2f}  {', '.join(properties)}{reports}"
 
 
 def summarize(first: int, limit: int, searches: dict[str, Search]) -> None:
@@ -76,6 +109,12 @@ def summarize(first: int, limit: int, searches: dict[str, Search]) -> None:
           f"{sum(each.cpu_seconds for each in searches.values()):.0f} s of CPU time in total")
     if missed := [name for name, each in searches.items() if not each.violated]:
         print("missed:", ", ".join(missed))
+    if reports := [each.report for each in searches.values() if each.report]:
+        print(f"{sum(report.is_short() for report in reports)} of {len(reports)} shrunk plans have at most {SHORT_LINES} "
+              f"lines and {SHORT_REQUESTS} requests within {SHORT_SECONDS} s; the medians are "
+              f"{statistics.median(report.lines for report in reports):.0f} lines, "
+              f"{statistics.median(report.requests for report in reports):.0f} requests and "
+              f"{statistics.median(report.cpu_seconds for report in reports):.1f} s")
 
 
 def pin(table: Path, first: int, searches: dict[str, Search]) -> None:
@@ -109,6 +148,7 @@ def parse_arguments() -> tuple[argparse.Namespace, list[Bug]]:
     add("--jobs", type=positive, default=1, help="search for this many bugs concurrently")
     add("--max-misses", type=int, metavar="N", help="fail if a round misses more than N bugs")
     add("--max-seeds", type=int, metavar="N", help="fail if a round needs more than N seeds in total")
+    add("--reports", action="store_true", help="also shrink each failure, and measure its plan")
     add("--pin", action="store_true", help="write the seeds of the first round into the table")
     options = parser.parse_args()
     for path in (options.program, options.table):
@@ -127,7 +167,8 @@ def main() -> int:
     rounds: dict[int, dict[str, Search]] = {options.first + n * options.limit: {} for n in range(options.rounds)}
 
     def measure(bug: Bug) -> list[Search]:
-        return [search(options.program.resolve(), bug, first, options.limit) for first in rounds]
+        program = options.program.resolve()
+        return [search(program, bug, range(first, first + options.limit), options.reports) for first in rounds]
 
     print(f"{'bug':28} {'seeds':>6} {'CPU (s)':>8}  property")
     with ThreadPoolExecutor(options.jobs) as pool:

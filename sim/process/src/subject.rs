@@ -32,6 +32,10 @@ impl<W: World, const INJECTED_BUG: u8> World for Processes<W, INJECTED_BUG> {
         self.0.route(from, to)
     }
 
+    fn describe(&self, message: &[u8]) -> Option<String> {
+        self.0.describe(message)
+    }
+
     fn finished(&self, process: &mut Self::Machine) -> Option<Conn> {
         process.take_end()
     }

@@ -22,6 +22,7 @@ use std::sync::Arc;
 const RECOVERY_TIME: Duration = Duration::from_millis(4_000);
 
 pub(crate) type Request = Arc<dyn Fn(u64, Choice) -> String + Send + Sync>;
+type Describe = Arc<dyn Fn(&[u8]) -> Option<String> + Send + Sync>;
 type Configure<O> = Arc<dyn Fn(&mut Config<O>) + Send + Sync>;
 pub(crate) type Assertion<P> = (&'static str, Arc<dyn Fn(&Cluster<'_, P>) + Send + Sync>);
 type NewCheck<P> = Arc<dyn Fn(&Plan) -> Box<dyn Check<P>> + Send + Sync>;
@@ -38,6 +39,7 @@ type NewCheck<P> = Arc<dyn Fn(&Plan) -> Box<dyn Check<P>> + Send + Sync>;
 pub struct Simulation<P: Protocol> {
     pub(crate) request: Request,
     settings: Vec<Configure<P::Options>>,
+    describe: Option<Describe>,
     pub(crate) servers: Option<u16>,
     pub(crate) recovery_time: Duration,
     pub(crate) always: Vec<Assertion<P>>,
@@ -60,6 +62,7 @@ impl<P: Protocol + 'static> Simulation<P> {
         Self {
             request: Arc::new(move |id, choice| request(id, choice).to_string()),
             settings: Vec::new(),
+            describe: None,
             servers: None,
             recovery_time: RECOVERY_TIME,
             always: Vec::new(),
@@ -76,6 +79,19 @@ impl<P: Protocol + 'static> Simulation<P> {
         configure: impl Fn(&mut Config<P::Options>) + Send + Sync + 'static,
     ) -> Self {
         self.settings.push(Arc::new(configure));
+        self
+    }
+
+    /// Sets how to decode a message between servers, as in `|bytes| postcard::from_bytes::<Message>(bytes).ok()`.
+    ///
+    /// Reports and traces then show the result's `Debug` text instead of a hex dump, and faults are
+    /// aimed at the moments when a server sends a variant that it has not sent for a while.
+    pub fn describe<M: fmt::Debug>(
+        mut self,
+        decode: impl Fn(&[u8]) -> Option<M> + Send + Sync + 'static,
+    ) -> Self {
+        let describe = move |bytes: &[u8]| decode(bytes).map(|message| format!("{message:?}"));
+        self.describe = Some(Arc::new(describe));
         self
     }
 
@@ -195,6 +211,10 @@ impl<P: Protocol + 'static> World for Simulation<P> {
         Node::new(self.config(args))
             .unwrap_or_else(|error| panic!("the configuration is invalid: {error}"))
     }
+
+    fn describe(&self, message: &[u8]) -> Option<String> {
+        self.describe.as_ref()?(message)
+    }
 }
 
 impl<P: Protocol + 'static> Subject for Simulation<P> {
@@ -231,6 +251,7 @@ impl<P: Protocol> Clone for Simulation<P> {
         Self {
             request: Arc::clone(&self.request),
             settings: self.settings.clone(),
+            describe: self.describe.clone(),
             servers: self.servers,
             recovery_time: self.recovery_time,
             always: self.always.clone(),

@@ -25,22 +25,16 @@ impl<P: Protocol + 'static> Simulation<P> {
     ///
     /// # Panics
     /// If there are no seeds, or if a run violates a property. The panic message is then the report
-    /// of the first violation, and the shrunk plan is saved in the `sim-failures` directory.
+    /// of the first violation, and the shrunk plan is saved in the `sim-failures` directory, with
+    /// a diagram of its run.
     #[track_caller]
     pub fn assert_passes(&self, profile: Profile, seeds: Range<u64>) {
         assert!(!seeds.is_empty(), "the range {seeds:?} has no seed");
         self.warn_of_mistakes();
         let report = self.sweep(profile, seeds);
         if let Some((seed, violation)) = report.first {
-            let failure = Failure::of_seed(self, seed, profile, Budget::default(), "");
-            let Some(failure) = failure else {
-                panic!(
-                    "seed {seed} violated {}, but passed when it ran again: the protocol or a \
-                     property is not deterministic",
-                    violation.property
-                );
-            };
-            panic!("{failure}\n{}", save(failure.clone()));
+            let failure = Failure::of_violation(self, seed, profile, violation, "sim replay");
+            panic!("{failure}\n{}", save(self, failure.clone()));
         }
         warn_of_undecided(report.sometimes.get(UNDECIDED));
         for case in report.sometimes.missing() {
@@ -93,13 +87,23 @@ impl<P: Protocol + 'static> Simulation<P> {
     }
 }
 
-/// Saves a failure's plan, and returns the end of its report.
-fn save(mut failure: Failure) -> String {
-    match failure.save(Path::new(FAILURES)) {
-        Ok(()) => format!(
-            "plan: {}\nreplay it with `Simulation::assert_plan_passes` or `sim replay`",
-            failure.path.unwrap_or_default().display()
-        ),
-        Err(error) => format!("cannot write to {FAILURES}: {error}\n{}", failure.plan),
+/// Saves a failure's plan and its diagram, and returns the end of its report.
+fn save(subject: &dyn AnySubject, mut failure: Failure) -> String {
+    let saved = failure.save(Path::new(FAILURES));
+    let view = match saved.and_then(|()| failure.save_view(subject)) {
+        Ok(view) => view,
+        Err(error) => return format!("cannot write to {FAILURES}: {error}\n{}", failure.plan),
+    };
+    let path = failure.path.unwrap_or_default();
+    let mut text = format!(
+        "plan: {}\nreplay it with `Simulation::assert_plan_passes` or `sim replay`",
+        path.display()
+    );
+    if failure.is_unfinished {
+        text += ", and go on with `sim shrink PLAN --time 60s`";
     }
+    if let Some(view) = view {
+        text += &format!("\nview: {}", view.display());
+    }
+    text
 }

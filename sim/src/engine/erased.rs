@@ -76,6 +76,7 @@ pub(crate) trait AnyWorld {
     fn spawn(&self, args: &Spawn) -> AnyMachine;
     fn spawn_on(&self, args: &Spawn, disk: &mut dyn FnMut() -> SimDisk) -> AnyMachine;
     fn route(&self, from: Host, to: RemoteId) -> Option<(Host, ListenerId)>;
+    fn describe(&self, message: &[u8]) -> Option<String>;
     fn may_refuse(&self, reason: &str) -> bool;
     fn finished(&self, machine: &mut AnyMachine) -> Option<Conn>;
     fn resets(&self, machine: &mut AnyMachine, conn: Conn) -> bool;
@@ -93,6 +94,10 @@ impl<W: World> AnyWorld for W {
 
     fn route(&self, from: Host, to: RemoteId) -> Option<(Host, ListenerId)> {
         World::route(self, from, to)
+    }
+
+    fn describe(&self, message: &[u8]) -> Option<String> {
+        World::describe(self, message)
     }
 
     fn may_refuse(&self, reason: &str) -> bool {

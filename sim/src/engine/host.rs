@@ -13,6 +13,9 @@ use crate::random::Choice;
 use chatroom_machine::{Action, Checked, Checks, Conn, Halt, ListenerId, Machine, Timeout};
 use std::collections::VecDeque;
 
+/// How many actions of a machine that has panicked are looked at.
+const MAX_LAST_ACTIONS: usize = 1_000;
+
 /// The connection that an open handle of a machine refers to.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Slot {
@@ -374,6 +377,23 @@ impl Run<'_> {
         }
         self.rearm(host);
         Ok(())
+    }
+
+    /// Reports the events among the actions that a machine still has after a panic.
+    pub(super) fn report_last_events(&mut self, host: usize) {
+        for _ in 0..MAX_LAST_ACTIONS {
+            let Some((machine, local)) = self.call(host, "poll") else {
+                return;
+            };
+            let Some(action) = machine.unchecked().poll() else {
+                return;
+            };
+            if let Action::Event(event) = &action {
+                let who = self.who(host);
+                let event = Event::Emitted { who, local, event };
+                let _ = self.reporter.report(self.now, &self.machines, &event);
+            }
+        }
     }
 
     /// Schedules accepting from a listener's queue, at this moment but outside the current call.

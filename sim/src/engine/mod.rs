@@ -28,6 +28,7 @@ use crate::observer::{Event, Observer, Violation};
 use crate::plan::{Change, Plan};
 use crate::random::Choice;
 use crate::sometimes::Sometimes;
+use crate::sweep::watch::Pulse;
 use chatroom_machine::Instant;
 use chatroom_machine::{Checked, Conn, ListenerId, Machine, RemoteId};
 use chatroom_storage::Disk;
@@ -69,6 +70,16 @@ pub trait World {
         u16::try_from(to.0)
             .ok()
             .map(|host| (Host(host), ListenerId(0)))
+    }
+
+    /// Describes a message between servers in one line, or returns `None` if it is invalid. The core's
+    /// framing is already removed. Reports and traces show this text, and its first capitalised words
+    /// tell the generator of faults which kind of message it is.
+    ///
+    /// By default text is shown as it is, and a binary message as its size and a short hex dump.
+    fn describe(&self, message: &[u8]) -> Option<String> {
+        let _ = message;
+        None
     }
 
     /// Returns a connection that the machine has half-closed: it will send no more, but continues
@@ -203,6 +214,12 @@ impl<'a, O: 'a> Engine<'a, O> {
     /// Prints no backtrace of a panic, even if `RUST_BACKTRACE` asks for it.
     pub(crate) fn without_backtrace(mut self) -> Self {
         self.run.prints_backtrace = false;
+        self
+    }
+
+    /// Lets the observer also see the events that a machine has emitted in the call that panics.
+    pub(crate) fn with_last_events(mut self) -> Self {
+        self.run.reports_last_events = true;
         self
     }
 
@@ -341,6 +358,8 @@ struct Run<'a> {
     /// The host whose machine was called last, and the call, to which a panic is attributed.
     last_call: (u16, &'static str),
     prints_backtrace: bool,
+    reports_last_events: bool,
+    pulse: Pulse,
     flood: Option<FloodDetector>,
     /// The number of inputs between two checks of a host's invariants; `None` for no checks.
     invariant_interval: Option<NonZeroU64>,
@@ -385,6 +404,8 @@ impl<'a> Run<'a> {
             events: 0,
             last_call: (0, "handle_start"),
             prints_backtrace: true,
+            reports_last_events: false,
+            pulse: Pulse::of_this_thread(),
             flood: None,
             invariant_interval: NonZeroU64::new(plan.invariant_interval()),
             violation: None,
@@ -450,6 +471,10 @@ impl<'a> Run<'a> {
                     events: self.reporter.steps.checked_sub(1).into_iter().collect(),
                 });
                 self.over = true;
+                if self.reports_last_events {
+                    // The machine may be broken, and panic again.
+                    let _ = panics::catch(|| self.report_last_events(host.into()));
+                }
             }
         }
     }
@@ -473,6 +498,7 @@ impl<'a> Run<'a> {
             return self.reporter.report(self.now, &self.machines, &Event::Over);
         }
         self.events += 1;
+        self.pulse.set(self.events);
         if self.change_at <= at {
             return self.next_change();
         }

@@ -2,10 +2,8 @@
 
 use crate::framing::Splitter;
 use crate::trace::{Lane, Recorder, shown};
+use crate::wire::is_binary;
 use std::collections::BTreeMap;
-
-/// The first words of the heartbeats and handshakes that servers exchange below any protocol.
-const LINK_WORDS: [&str; 5] = ["ping", "hello", "from", "ack", "age"];
 
 #[derive(Default)]
 struct Stream<'a> {
@@ -15,18 +13,19 @@ struct Stream<'a> {
 }
 
 /// Returns the messages that each record completes, by its index. Between servers, it leaves out
-/// heartbeats, handshakes and binary messages.
+/// heartbeats and handshakes.
 pub(super) fn messages(recorder: &Recorder) -> BTreeMap<usize, Vec<String>> {
-    let mut messages = BTreeMap::<_, Vec<_>>::new();
+    let mut messages = recorder.messages.clone().unwrap_or_default();
     let mut add = |index: usize, bytes: &[u8]| {
-        let bytes = bytes.trim_ascii_end();
-        if matches!(recorder.records[index].lane, Lane::Client(_)) || is_readable(bytes) {
-            messages.entry(index).or_default().push(shown(bytes));
-        }
+        let text = shown(bytes.trim_ascii_end());
+        messages.entry(index).or_default().push(text);
     };
     let mut streams = BTreeMap::<_, Stream<'_>>::new();
     for (&index, bytes) in &recorder.payloads {
         let record = &recorder.records[index];
+        if let (Lane::Host(_), Some(Lane::Host(_))) = (record.lane, record.peer) {
+            continue;
+        }
         let stream = streams
             .entry((record.link, record.lane, record.kind))
             .or_default();
@@ -60,19 +59,4 @@ pub(super) fn is_fragment(recorder: &Recorder, index: usize) -> bool {
     matches!((read.kind, read.peer), ("received", Some(Lane::Host(_))))
         && !last_two.clone().any(|bytes| is_binary(bytes))
         && last_two.any(|bytes| !bytes.ends_with(b"\n"))
-}
-
-fn is_readable(message: &[u8]) -> bool {
-    let word = message.split(|byte| *byte == b' ').next();
-    !message.is_empty()
-        && !is_binary(message)
-        && LINK_WORDS
-            .iter()
-            .all(|known| word != Some(known.as_bytes()))
-}
-
-pub(super) fn is_binary(bytes: &[u8]) -> bool {
-    bytes
-        .iter()
-        .any(|byte| byte.is_ascii_control() && !byte.is_ascii_whitespace())
 }

@@ -1,10 +1,11 @@
 //! Decides which records of a run belong on a report's timeline, and describes them.
 
 use super::causes::{causes, position};
-use super::messages::{is_binary, is_fragment, messages};
+use super::messages::{is_fragment, messages};
 use crate::observer::Violation;
 use crate::plan::Change;
 use crate::trace::{Lane, Record, Recorder};
+use crate::wire::is_binary;
 use chatroom_machine::{Duration, Instant, Level};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -56,7 +57,18 @@ pub(super) fn rows(recorder: &Recorder, violation: &Violation) -> Vec<Row> {
     };
     let mut rows = Vec::new();
     for (index, record) in records.iter().enumerate() {
-        let class = reader.classify(index);
+        let mut class = reader.classify(index);
+        // All that the guilty handler has done belongs to the violation.
+        if let Some(&last) = marked.last().filter(|last| **last < index)
+            && (records[last].lane, records[last].at) == (record.lane, record.at)
+        {
+            class = match record.kind {
+                "event" => class.map(|_| Class::Marked),
+                "sent" if reader.messages.contains_key(&index) => Some(Class::Cause),
+                "storing" => Some(Class::Cause),
+                _ => class,
+            };
+        }
         if let Some(class) = marked.contains(&index).then_some(Class::Marked).or(class) {
             rows.push(Row {
                 at: record.at,

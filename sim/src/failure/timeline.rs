@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 const MAX_ROWS: usize = 60;
 /// Servers that emit the same event within this time share a row.
 const ECHO: Duration = Duration::from_millis(20);
-/// The most characters in the text of a row. Marked rows and those of clients get a multiple.
+/// The most characters in the text of a row. Marked rows and messages get a multiple.
 const MAX_TEXT: usize = 130;
 /// A word from the violation's text identifies rows only if at most this many contain it.
 const MAX_MENTIONS: usize = 12;
@@ -33,8 +33,8 @@ pub(super) fn lines(rows: &[Row], reason: &str) -> Vec<String> {
         lines.push(if let [(row, true)] = group {
             let (mark, width) = match row.class {
                 Class::Marked => ('>', 4 * MAX_TEXT),
-                Class::Client => (' ', 2 * MAX_TEXT),
-                Class::Fault | Class::Cause | Class::Notable | Class::Routine => (' ', MAX_TEXT),
+                Class::Client | Class::Cause => (' ', 2 * MAX_TEXT),
+                Class::Fault | Class::Notable | Class::Routine => (' ', MAX_TEXT),
             };
             let time = row.at.to_string();
             let text = shorten(&row.text, width);

@@ -5,6 +5,7 @@
 use super::MS;
 use crate::names::{Host, Peer};
 use crate::random::Choice;
+use crate::wire::{self, Describe};
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
@@ -12,8 +13,6 @@ use std::fmt::Display;
 const QUIET: u64 = 200 * MS;
 /// How many bytes at the start of a line can determine its kind.
 const PREFIX: usize = 48;
-/// The first words of the lines with which the core maintains a link.
-const LINK_UPKEEP: [&str; 5] = ["ping", "hello", "from", "age", "ack"];
 /// The first words of the core's events about links.
 const LINK_EVENTS: [&str; 2] = ["peer", "connection"];
 
@@ -31,6 +30,8 @@ pub(super) struct Cues {
     /// By sender and link.
     streams: BTreeMap<(Host, u64), Stream>,
     last_seen: LastSeen,
+    /// Whether the protocol describes its messages, once the first one has shown that.
+    are_described: Option<bool>,
 }
 
 /// When each host last produced each kind of line or event.
@@ -39,7 +40,10 @@ struct LastSeen(BTreeMap<(Host, u64), u64>);
 
 impl LastSeen {
     fn cue(&mut self, sender: Host, receiver: Option<Host>, text: &[u8], now: u64) -> Option<Cue> {
-        let kind = kind_of(text, receiver.is_some())?;
+        self.cue_of(sender, receiver, kind_of(text, receiver.is_some())?, now)
+    }
+
+    fn cue_of(&mut self, sender: Host, receiver: Option<Host>, kind: u64, now: u64) -> Option<Cue> {
         let last = self.0.insert((sender, kind), now);
         let is_new = last.is_none_or(|last| now - last >= QUIET);
         is_new.then_some(Cue {
@@ -54,6 +58,7 @@ struct Stream {
     receiver: Option<Host>,
     /// The start of the current line.
     prefix: Vec<u8>,
+    messages: wire::Stream,
 }
 
 impl Cues {
@@ -62,9 +67,12 @@ impl Cues {
             Peer::Host(incarnation) => Some(incarnation.host),
             Peer::Client(_) => None,
         };
-        let prefix = Vec::new();
-        self.streams
-            .insert((host, link), Stream { receiver, prefix });
+        let stream = Stream {
+            receiver,
+            prefix: Vec::new(),
+            messages: wire::Stream::default(),
+        };
+        self.streams.insert((host, link), stream);
     }
 
     pub(super) fn emitted(&mut self, host: Host, event: &dyn Display, now: u64) -> Option<Cue> {
@@ -72,10 +80,36 @@ impl Cues {
             .cue(host, None, event.to_string().as_bytes(), now)
     }
 
-    /// Returns the first cue among the lines that these bytes complete.
-    pub(super) fn sent(&mut self, sender: Host, link: u64, bytes: &[u8], now: u64) -> Option<Cue> {
-        let Stream { receiver, prefix } = self.streams.get_mut(&(sender, link))?;
+    /// Returns the first cue among the messages or lines that these bytes complete.
+    pub(super) fn sent(
+        &mut self,
+        (sender, link): (Host, u64),
+        bytes: &[u8],
+        now: u64,
+        describe: Describe<'_>,
+    ) -> Option<Cue> {
+        let Stream {
+            receiver,
+            prefix,
+            messages,
+        } = self.streams.get_mut(&(sender, link))?;
         let mut cue = None;
+        if receiver.is_some() && self.are_described != Some(false) {
+            messages.push(bytes, |message| {
+                if message.is_upkeep() {
+                    return;
+                }
+                let kind = message
+                    .described(describe)
+                    .map(|text| kind_of_description(&text));
+                self.are_described.get_or_insert(kind.is_some());
+                let new = kind.and_then(|kind| self.last_seen.cue_of(sender, *receiver, kind, now));
+                cue = cue.take().or(new);
+            });
+            if self.are_described == Some(true) {
+                return cue;
+            }
+        }
         for piece in bytes.split_inclusive(|&byte| byte == b'\n') {
             prefix.extend(piece.iter().take(PREFIX - prefix.len()));
             if !piece.ends_with(b"\n") {
@@ -98,7 +132,7 @@ fn kind_of(line: &[u8], is_message: bool) -> Option<u64> {
         .filter_map(|word| str::from_utf8(word).ok());
     let first = words.next()?;
     let routine: &[&str] = if is_message {
-        &LINK_UPKEEP
+        &wire::UPKEEP
     } else {
         &LINK_EVENTS
     };
@@ -107,4 +141,41 @@ fn kind_of(line: &[u8], is_message: bool) -> Option<u64> {
     }
     let second = words.next().filter(|_| is_message).unwrap_or_default();
     Some(Choice::seed(0).on(first).on(second).bits())
+}
+
+/// Hashes the first two capitalised words, which in a derived `Debug` name the type and its variant,
+/// or else the first word.
+fn kind_of_description(text: &str) -> u64 {
+    let words = text.split(|each: char| !each.is_alphanumeric() && each != '_');
+    let mut words = words.filter(|word| word.starts_with(char::is_alphabetic));
+    let mut names = words
+        .clone()
+        .filter(|word| word.starts_with(char::is_uppercase));
+    let first = names.next().or_else(|| words.next()).unwrap_or_default();
+    Choice::seed(0)
+        .on(first)
+        .on(names.next().unwrap_or_default())
+        .bits()
+}
+
+#[test]
+fn a_described_message_is_a_cue_if_its_variant_is_new() {
+    let describe = |body: &[u8]| {
+        let name = ["Append", "Vote"][usize::from(body[0])];
+        Some(format!("Message {{ term: {}, body: {name} }}", body[1]))
+    };
+    let (mut cues, host) = (Cues::default(), Host(0));
+    cues.opened(
+        host,
+        0,
+        Peer::Host(crate::names::Incarnation { host, number: 0 }),
+    );
+    let sent: [&[u8]; 4] = [
+        b"ping 0\n",
+        b"toy 0 \0\x01\n",
+        b"toy 0 \n3-\0\n\n",
+        b"toy 0 \x01\x02\n",
+    ];
+    let are_cues = sent.map(|bytes| cues.sent((host, 0), bytes, 0, &describe).is_some());
+    assert_eq!(are_cues, [false, true, false, true]);
 }

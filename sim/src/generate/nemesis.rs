@@ -11,6 +11,7 @@ use crate::names::Host;
 use crate::observer::{Context, Ending, Event, Observer, Violation};
 use crate::plan::{Change, Plan};
 use crate::random::Choice;
+use crate::wire::Describe;
 use chatroom_machine::Machine;
 use std::collections::BTreeMap;
 
@@ -31,6 +32,7 @@ pub(super) struct Nemesis<'a> {
     kinds: Vec<Kind>,
     traffic: Traffic,
     cues: Cues,
+    describe: Describe<'a>,
     choice: Choice,
     /// By time, and then in the order in which they were scheduled.
     agenda: BTreeMap<(u64, u64), Action>,
@@ -40,12 +42,13 @@ pub(super) struct Nemesis<'a> {
 }
 
 impl<'a> Nemesis<'a> {
-    pub(super) fn new(plan: &'a Plan, draft: Draft) -> Self {
+    pub(super) fn new(plan: &'a Plan, draft: Draft, describe: Describe<'a>) -> Self {
         let mut nemesis = Self {
             plan,
             kinds: draft.kinds,
             traffic: Traffic::new(draft.requests),
             cues: Cues::default(),
+            describe,
             choice: Choice::seed(plan.seed).on("nemesis"),
             agenda: BTreeMap::new(),
             scheduled: 0,
@@ -185,7 +188,7 @@ impl<M: Machine> Observer<M> for Nemesis<'_> {
             who, link, bytes, ..
         } = *event
         {
-            if let Some(cue) = self.cues.sent(who.host, link, bytes, now) {
+            if let Some(cue) = self.cues.sent((who.host, link), bytes, now, self.describe) {
                 self.react(&cue, now, context.step);
             }
         } else if let Event::Emitted { who, event, .. } = *event {

@@ -7,7 +7,7 @@
 use super::draft::{self, Draft};
 use super::nemesis::Nemesis;
 use super::power_cuts;
-use crate::engine::Engine;
+use crate::engine::{Engine, World};
 use crate::plan::{Plan, ScheduledChange};
 use crate::subject::Subject;
 use chatroom_machine::Instant;
@@ -24,7 +24,9 @@ pub(crate) fn complete(subject: &impl Subject, plan: &Plan) -> Option<Plan> {
         && plan.check().is_ok()
         && let Ok((world, _)) = subject.prepare(&plan)
     {
-        let added = run(Engine::new(&world, &plan, Nemesis::new(&plan, draft)));
+        let describe = |message: &[u8]| world.describe(message);
+        let nemesis = Nemesis::new(&plan, draft, &describe);
+        let added = run(Engine::new(&world, &plan, nemesis));
         plan.events.extend(added);
         plan.events.sort_by_key(|event| event.at);
     }

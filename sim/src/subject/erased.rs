@@ -72,6 +72,10 @@ impl World for ErasedWorld {
         self.0.route(from, to)
     }
 
+    fn describe(&self, message: &[u8]) -> Option<String> {
+        self.0.describe(message)
+    }
+
     fn may_refuse(&self, reason: &str) -> bool {
         self.0.may_refuse(reason)
     }

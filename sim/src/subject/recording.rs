@@ -1,0 +1,53 @@
+//! Records a run for people to read, up to the end of the step in which a property is violated.
+
+use super::{AnySubject, Subject};
+use crate::engine::{Engine, World};
+use crate::observer::{Context, Event, Observer, Violation};
+use crate::plan::{Plan, PlanError};
+use crate::trace::Recorder;
+use chatroom_machine::Machine;
+
+/// Keeps a checker's violation from the engine, which would stop at the handler's first output.
+struct Patient<J> {
+    checker: J,
+    violation: Option<Violation>,
+}
+
+impl<M: Machine, J: Observer<M>> Observer<M> for Patient<J> {
+    fn observe(
+        &mut self,
+        context: &Context<'_, M>,
+        event: &Event<'_, M::Event>,
+    ) -> Result<(), Violation> {
+        if self.violation.is_none() {
+            self.violation = self.checker.observe(context, event).err();
+        }
+        Ok(())
+    }
+}
+
+pub(super) fn record(
+    subject: &impl Subject,
+    plan: &Plan,
+) -> Result<(Recorder, Option<Violation>), PlanError> {
+    let completed = subject.after_trial_run(plan);
+    let plan = completed.as_ref().unwrap_or(plan);
+    plan.check()?;
+    let (world, checker) = subject.prepare(plan)?;
+    let violation = None;
+    let observer = (Recorder::default(), Patient { checker, violation });
+    let engine = Engine::new(&world, plan, observer);
+    let mut engine = engine.without_hash().with_last_events();
+    engine.detect_floods();
+    while engine.step() && engine.observer().1.violation.is_none() {}
+    let panic = engine.violation().cloned();
+    let (mut recorder, patient) = engine.finish().observer;
+    recorder.name_messages(&|message| world.describe(message));
+    // The events that follow a panic may violate another property.
+    let is_first = |violation: &Violation| {
+        panic
+            .as_ref()
+            .is_none_or(|panic| violation.events.last() <= panic.events.last())
+    };
+    Ok((recorder, patient.violation.filter(is_first).or(panic)))
+}

@@ -1,0 +1,157 @@
+//! Finds the messages in the byte stream between two servers, and puts them into words.
+//!
+//! The core sends a message as the line `WORD SENDER BODY`. If the body contains a newline, the line
+//! ends after the sender, and a frame `LENGTH-BODY` with a final newline follows.
+
+use crate::engine::panics;
+use crate::trace::{one_line, shown};
+use std::fmt::Write;
+
+/// The first words of the heartbeats and handshakes that servers exchange below any protocol.
+pub(crate) const UPKEEP: [&str; 5] = ["ping", "hello", "from", "ack", "age"];
+/// How many bytes a hex dump shows, and how many characters a description.
+const DUMPED: usize = 24;
+const DESCRIBED: usize = 1_000;
+
+/// See [`World::describe`](crate::engine::World::describe).
+pub(crate) type Describe<'a> = &'a dyn Fn(&[u8]) -> Option<String>;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Message<'a> {
+    /// `WORD SENDER ` with its last space, or nothing if the line does not begin like that.
+    prefix: &'a [u8],
+    body: &'a [u8],
+}
+
+impl<'a> Message<'a> {
+    /// Returns the first message of a stream and its length on the wire, unless it is unfinished.
+    fn parse(stream: &'a [u8]) -> Option<(Self, usize)> {
+        let end = stream.iter().position(|byte| *byte == b'\n')?;
+        let (line, rest) = (&stream[..end], &stream[end + 1..]);
+        let (prefix, body) = line.split_at(prefix_length(line).unwrap_or(0));
+        let message = Self { prefix, body };
+        if prefix.is_empty() || !body.is_empty() {
+            return Some((message, end + 1));
+        }
+        let digits = rest.iter().position(|byte| !byte.is_ascii_digit())?;
+        let length = str::from_utf8(&rest[..digits]).ok();
+        match length.and_then(|length| length.parse::<usize>().ok()) {
+            Some(length @ 1..) if rest[digits] == b'-' => {
+                let body = &rest[digits + 1..].get(..length)?[..length - 1];
+                Some((Self { prefix, body }, end + digits + 2 + length))
+            }
+            Some(_) | None => Some((message, end + 1)),
+        }
+    }
+
+    /// Returns whether it only keeps the link alive.
+    pub(crate) fn is_upkeep(self) -> bool {
+        let line = if self.prefix.is_empty() {
+            self.body
+        } else {
+            self.prefix
+        };
+        let word = line.split(|byte| *byte == b' ').next();
+        line.is_empty() || UPKEEP.iter().any(|known| word == Some(known.as_bytes()))
+    }
+
+    /// Returns the protocol's own description. A decoder may panic on corrupted bytes.
+    pub(crate) fn described(self, describe: Describe<'_>) -> Option<String> {
+        if self.is_upkeep() {
+            return None;
+        }
+        let text = panics::catch(|| describe(self.body)).ok()??;
+        Some(match text.char_indices().nth(DESCRIBED) {
+            Some((end, _)) => one_line(&text[..end]) + "…",
+            None => one_line(&text),
+        })
+    }
+
+    /// Returns its size and its first bytes, if it is not text.
+    pub(crate) fn dumped(self) -> Option<String> {
+        is_binary(self.body).then(|| {
+            let plural = if self.body.len() == 1 { "" } else { "s" };
+            let mut text = format!("{} byte{plural}:", self.body.len());
+            for byte in self.body.iter().take(DUMPED) {
+                let _ = write!(text, " {byte:02x}");
+            }
+            text + if self.body.len() > DUMPED { " …" } else { "" }
+        })
+    }
+
+    pub(crate) fn as_text(self) -> String {
+        shown([self.prefix, self.body].concat().trim_ascii_end())
+    }
+}
+
+fn prefix_length(line: &[u8]) -> Option<usize> {
+    let mut words = line.splitn(3, |byte| *byte == b' ');
+    let (word, sender, _) = (words.next()?, words.next()?, words.next()?);
+    let is_id = !sender.is_empty() && sender.iter().all(u8::is_ascii_digit);
+    is_id.then_some(word.len() + sender.len() + 2)
+}
+
+pub(crate) fn is_binary(bytes: &[u8]) -> bool {
+    bytes
+        .iter()
+        .any(|byte| byte.is_ascii_control() && !byte.is_ascii_whitespace())
+}
+
+/// One direction of a link.
+#[derive(Debug, Default)]
+pub(crate) struct Stream {
+    /// The beginning of the next message.
+    unfinished: Vec<u8>,
+}
+
+impl Stream {
+    /// Calls `each` with the messages that `bytes` complete.
+    pub(crate) fn push(&mut self, bytes: &[u8], mut each: impl FnMut(Message<'_>)) {
+        self.unfinished.extend_from_slice(bytes);
+        // Every message ends in a newline.
+        if !bytes.contains(&b'\n') {
+            return;
+        }
+        let mut used = 0;
+        while let Some((message, length)) = Message::parse(&self.unfinished[used..]) {
+            each(message);
+            used += length;
+        }
+        self.unfinished.drain(..used);
+    }
+
+    pub(crate) const fn is_amid_message(&self) -> bool {
+        !self.unfinished.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
+    fn encode(body: &[u8]) -> Vec<u8> {
+        let frame = format!("\n{}-", body.len() + 1);
+        let frame = if body.contains(&b'\n') { &frame } else { "" };
+        [b"ping 3\ntoy 3 ", frame.as_bytes(), body, b"\n"].concat()
+    }
+
+    proptest! {
+        #[test]
+        fn any_bodies_come_back_however_the_stream_is_split(
+            bodies in vec(vec(prop_oneof![Just(b'\n'), Just(b'-'), Just(b'1'), any::<u8>()], 1..20), 1..5),
+            size in 1..30_usize,
+        ) {
+            let bytes: Vec<_> = bodies.iter().flat_map(|body| encode(body)).collect();
+            let (mut stream, mut found) = (Stream::default(), Vec::new());
+            for chunk in bytes.chunks(size) {
+                stream.push(chunk, |message| {
+                    found.extend((!message.is_upkeep()).then(|| message.body.to_vec()));
+                });
+            }
+            prop_assert_eq!(found, bodies);
+            prop_assert!(!stream.is_amid_message());
+        }
+    }
+}
