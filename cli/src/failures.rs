@@ -3,7 +3,7 @@
 //! A *plan* lists the requests and faults of one simulated run, and so reproduces it.
 
 use crate::failure::Failure;
-use crate::output::{print_line, shell_path};
+use crate::output::{print_error, print_line, shell_path};
 use chatroom_sim::failure::Failure as FailedRun;
 use chatroom_sim::generate::Profile;
 use chatroom_sim::observer::Violation;
@@ -91,8 +91,10 @@ pub(crate) fn report_violation(
             .notes
             .insert(OPTIONS.into(), options.trim().into());
     }
-    let view = failed.save(folder).and_then(|()| failed.save_view(subject));
-    let view = view.map_err(|error| write_error(folder, &error))?;
+    failed
+        .save(folder)
+        .map_err(|error| write_error(folder, &error))?;
+    let view = failed.save_view(subject);
     let unfinished = failed.path.clone().filter(|_| failed.is_unfinished);
     print_failure(failed)?;
     if let Some(path) = unfinished {
@@ -101,8 +103,10 @@ pub(crate) fn report_violation(
             "shrink further: {program} shrink{options} {path} --time 60s"
         ))?;
     }
-    if let Some(path) = view {
-        print_line(format_args!("view: {}", path.display()))?;
+    match view {
+        Ok(Some(path)) => print_line(format_args!("view: {}", path.display()))?,
+        Ok(None) => {}
+        Err(error) => print_error(format!("warning: cannot save the view: {error}\n").as_bytes()),
     }
     print_line(format_args!(
         "full plan: {program} run{options} --seed {seed} --profile {profile} --output FILE"

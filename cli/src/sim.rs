@@ -292,7 +292,8 @@ impl Shrink {
         let Some(violation) = checked.verdict.violation else {
             return Err(Failure::denied(
                 format!("{} violates no property", self.plan.display()),
-                "only a failing plan can be shrunk",
+                inactive_options(subject, &plan)
+                    .unwrap_or_else(|| "only a failing plan can be shrunk".into()),
             ));
         };
         let runs = u64::MAX;

@@ -71,6 +71,12 @@ impl Protocol for Market {
         body: &[u8],
     ) -> Result<Receipt, CloseReason> {
         static MOOD: AtomicU32 = AtomicU32::new(0);
+        if self.is_moody {
+            cx.emit(Note(format!(
+                "mood {}",
+                MOOD.fetch_add(1, Ordering::Relaxed)
+            )));
+        }
         match postcard::from_bytes(body).map_err(|_| CloseReason::Malformed)? {
             Message::Offer { amount } if amount > self.best => {
                 cx.emit(Note("weighed an offer".into()));
@@ -81,12 +87,6 @@ impl Protocol for Market {
                 cx.send(peer, &postcard::to_allocvec(&Message::Decline).unwrap());
             }
             Message::Decline => {}
-        }
-        if self.is_moody {
-            cx.emit(Note(format!(
-                "mood {}",
-                MOOD.fetch_add(1, Ordering::Relaxed)
-            )));
         }
         Ok(Receipt::Kept)
     }

@@ -82,9 +82,9 @@ impl Failure {
         failure.is_unfinished = budget.runs > 0 && !shrunk.minimal;
         let (recorder, again) = record(subject, &failure.plan)?;
         let again = again.filter(|again| again.property == failure.violation.property);
-        if again.is_none()
-            || judge(subject, &failure.plan)?.hash != judge(subject, &failure.plan)?.hash
-        {
+        let hash = || judge(subject, &failure.plan).map(|judged| judged.hash);
+        // A plain replay should stay quick.
+        if again.is_none() || budget.runs > 0 && hash()? != hash()? {
             failure.divergence = Some(divergence::find(subject, &failure.plan));
         }
         if let Some(again) = again {

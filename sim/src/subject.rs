@@ -20,7 +20,7 @@ use chatroom_machine::Instant;
 use std::cell::Cell;
 
 /// How many events shrinking may simulate by default. Most protocols need a few seconds for them.
-const DEFAULT_WORK: u64 = 5_000_000;
+const DEFAULT_WORK: u64 = 10_000_000;
 
 /// A system under test: a protocol's servers, with a plan generator and a checker.
 pub trait Subject {

@@ -69,7 +69,8 @@ impl<'a> Message<'a> {
 
     /// Returns its size and its first bytes, if it is not text.
     pub(crate) fn dumped(self) -> Option<String> {
-        is_binary(self.body).then(|| {
+        let is_blank = !self.body.is_empty() && self.body.trim_ascii().is_empty();
+        (is_blank || is_binary(self.body) || str::from_utf8(self.body).is_err()).then(|| {
             let plural = if self.body.len() == 1 { "" } else { "s" };
             let mut text = format!("{} byte{plural}:", self.body.len());
             for byte in self.body.iter().take(DUMPED) {
@@ -77,6 +78,15 @@ impl<'a> Message<'a> {
             }
             text + if self.body.len() > DUMPED { " …" } else { "" }
         })
+    }
+
+    /// Returns what a trace adds to a [dump](Self::dumped) that is cut short.
+    pub(crate) fn beyond_dump(self) -> String {
+        if self.body.len() > DUMPED {
+            format!(" as text: {}", shown(self.body))
+        } else {
+            String::new()
+        }
     }
 
     pub(crate) fn as_text(self) -> String {
@@ -135,6 +145,15 @@ mod tests {
         let frame = format!("\n{}-", body.len() + 1);
         let frame = if body.contains(&b'\n') { &frame } else { "" };
         [b"ping 3\ntoy 3 ", frame.as_bytes(), body, b"\n"].concat()
+    }
+
+    #[test]
+    fn no_body_looks_empty() {
+        for byte in 0..=u8::MAX {
+            let (prefix, body) = (&b"toy 3 "[..], &[byte][..]);
+            let dump = Message { prefix, body }.dumped();
+            assert_eq!(dump.is_none(), byte.is_ascii_graphic(), "{byte}");
+        }
     }
 
     proptest! {

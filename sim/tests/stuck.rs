@@ -29,7 +29,7 @@ fn complaint(test: &str, fail: fn() -> !) -> String {
         .spawn()
         .unwrap();
     let mut lines = BufReader::new(child.stderr.take().unwrap()).lines();
-    let line = lines.find_map(|line| line.ok().filter(|line| line.contains("seed")));
+    let line = lines.find_map(|line| line.ok().filter(|line| line.contains("seed 7")));
     child.kill().unwrap();
     child.wait().unwrap();
     line.unwrap_or_default()
@@ -40,6 +40,14 @@ fn a_seed_that_ends_the_process_is_named() {
     // Like an abort, this runs no destructor, but it leaves no core file.
     let line = complaint("a_seed_that_ends_the_process_is_named", || process::exit(3));
     assert_eq!(line, "error: the process ended while it ran seed 7");
+}
+
+#[test]
+fn a_seed_that_panics_outside_the_engine_is_named() {
+    let line = complaint("a_seed_that_panics_outside_the_engine_is_named", || {
+        panic!("no plan")
+    });
+    assert_eq!(line, "error: seed 7 caused that panic");
 }
 
 #[test]

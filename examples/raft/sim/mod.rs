@@ -47,7 +47,7 @@ fn progress(cluster: &Cluster<'_, Breakable>) {
     let applied: Vec<_> = servers().map(|raft| raft.commit).collect();
     assert!(
         applied.iter().all(|index| *index == last),
-        "the leader's log ends at index {last}, but the servers are stuck at {applied:?}"
+        "the leader's log ends at index {last}, but the commit indexes are stuck at {applied:?}"
     );
     assert_eq!(cluster.unanswered(), 0, "final requests got no reply");
 }

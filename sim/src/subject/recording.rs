@@ -10,7 +10,8 @@ use chatroom_machine::Machine;
 /// Keeps a checker's violation from the engine, which would stop at the handler's first output.
 struct Patient<J> {
     checker: J,
-    violation: Option<Violation>,
+    /// With the step at which the checker found it.
+    violation: Option<(u64, Violation)>,
 }
 
 impl<M: Machine, J: Observer<M>> Observer<M> for Patient<J> {
@@ -20,7 +21,8 @@ impl<M: Machine, J: Observer<M>> Observer<M> for Patient<J> {
         event: &Event<'_, M::Event>,
     ) -> Result<(), Violation> {
         if self.violation.is_none() {
-            self.violation = self.checker.observe(context, event).err();
+            let found = self.checker.observe(context, event).err();
+            self.violation = found.map(|violation| (context.step, violation));
         }
         Ok(())
     }
@@ -44,10 +46,9 @@ pub(super) fn record(
     let (mut recorder, patient) = engine.finish().observer;
     recorder.name_messages(&|message| world.describe(message));
     // The events that follow a panic may violate another property.
-    let is_first = |violation: &Violation| {
-        panic
-            .as_ref()
-            .is_none_or(|panic| violation.events.last() <= panic.events.last())
+    let is_first = |(step, _): &(u64, _)| {
+        (panic.as_ref()).is_none_or(|panic| Some(step) <= panic.events.last())
     };
-    Ok((recorder, patient.violation.filter(is_first).or(panic)))
+    let found = patient.violation.filter(is_first);
+    Ok((recorder, found.map(|(_, violation)| violation).or(panic)))
 }

@@ -75,6 +75,7 @@ impl Watch {
             last: 0,
             equal_samples: 0,
         };
+        running.pulse.set(0);
         state.seeds.insert(seed, running);
         let seeds: Vec<_> = state.seeds.keys().map(u64::to_string).collect();
         let line = format!(
@@ -91,17 +92,16 @@ impl Watch {
 impl Drop for Watched<'_> {
     fn drop(&mut self) {
         lock(&self.0.0).seeds.remove(&self.1);
+        // A panic of the generator or of `prepare` does not say which seed it was.
+        if thread::panicking() {
+            let _ = writeln!(stderr(), "error: seed {} caused that panic", self.1);
+        }
     }
 }
 
 impl Drop for Watch {
     fn drop(&mut self) {
-        // A panic of the generator or of `prepare` does not say which seed it was.
-        if !thread::panicking() {
-            lock(&self.0).dismiss_witness();
-        } else if let Some(mut tail) = lock(&self.0).witness.take() {
-            let _ = tail.wait();
-        }
+        lock(&self.0).dismiss_witness();
     }
 }
 
@@ -135,7 +135,8 @@ fn sample(state: &Weak<Mutex<State>>, deadline: Option<Instant>) {
                     "warning: seed {seed} has made no progress for {seconds} s: a handler or a property may never return"
                 );
             }
-            is_hopeless |= running.equal_samples >= GIVE_UP_AFTER;
+            // A run without the engine has no pulse, and may only be slow.
+            is_hopeless |= pulse > 0 && running.equal_samples >= GIVE_UP_AFTER;
         }
         if is_hopeless && deadline.is_some_and(|deadline| deadline <= Instant::now()) {
             let _ = writeln!(stderr(), "error: the time is up, and that seed still hangs");

@@ -25,7 +25,10 @@ impl Recorder {
             let (stream, parts) = streams.entry(key).or_default();
             let texts = texts.entry(index).or_default();
             stream.push(bytes, |message| {
-                let own = message.described(describe).or_else(|| message.dumped());
+                let mut beyond = String::new();
+                let own = message
+                    .described(describe)
+                    .or_else(|| message.dumped().inspect(|_| beyond = message.beyond_dump()));
                 if own.is_some() {
                     rewritten.extend(parts.iter().copied().chain([index]));
                 }
@@ -34,12 +37,16 @@ impl Recorder {
                 if !message.is_upkeep() {
                     messages.entry(index).or_default().push(text.clone());
                 }
-                texts.push(text);
+                texts.push(text + &beyond);
             });
             if stream.is_amid_message() {
                 parts.push(index);
                 texts.push("a part of a message".to_owned());
             }
+        }
+        if !rewritten.is_empty() {
+            // A message that never arrived whole would otherwise show its framing.
+            rewritten.extend(streams.into_values().flat_map(|(_, parts)| parts));
         }
         for index in rewritten {
             self.records[index].text = texts[&index].join(" | ");
