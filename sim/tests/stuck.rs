@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader};
 use std::process::{self, Command, Stdio};
 use std::{env, thread};
 
-const IS_CHILD: &str = "CHATROOM_STUCK_SWEEP";
+const IS_CHILD: &str = "IS_STUCK_SWEEP";
 
 /// Sweeps in a process in which seed 7 calls `fail`, and returns the first line that names a seed.
 fn complaint(test: &str, fail: fn() -> !) -> String {
