@@ -203,7 +203,8 @@ impl Run {
         }
         let checked = run_seed(subject, self.seed, self.profile);
         if let Some(violation) = checked.verdict.violation {
-            let (seed, folder) = ((self.seed, self.profile), &self.failures.failures);
+            let seed = (self.seed, self.profile);
+            let folder = &self.failures.failures;
             return report_violation(subject, program, seed, violation, folder);
         }
         warn_of_undecided(checked.verdict.sometimes.get(UNDECIDED));
@@ -320,7 +321,8 @@ impl Shrink {
             shell_path(into)
         ))?;
         if !shrunk.minimal {
-            let (options, into) = (subject.options(), shell_path(into));
+            let options = subject.options();
+            let into = shell_path(into);
             print_line(format_args!(
                 "shrink further: {program} shrink{options} {into} --time 60s"
             ))?;

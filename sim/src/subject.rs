@@ -262,9 +262,11 @@ pub fn shrink_plan(
     let original = (property != FLOOD)
         .then(|| subject.verdict(plan).ok())
         .flatten();
-    let violation = original.as_ref().and_then(|it| it.violation.as_ref());
+    let violation = original
+        .as_ref()
+        .and_then(|verdict| verdict.violation.as_ref());
     let place = violation
-        .filter(|it| it.property == property)
+        .filter(|violation| violation.property == property)
         .and_then(Violation::place);
     let work = Cell::new(0);
     let mut fails = |plan: &Plan| {

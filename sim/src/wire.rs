@@ -27,7 +27,8 @@ impl<'a> Message<'a> {
     /// Returns the first message of a stream and its length on the wire, unless it is unfinished.
     fn parse(stream: &'a [u8]) -> Option<(Self, usize)> {
         let end = stream.iter().position(|byte| *byte == b'\n')?;
-        let (line, rest) = (&stream[..end], &stream[end + 1..]);
+        let line = &stream[..end];
+        let rest = &stream[end + 1..];
         let (prefix, body) = line.split_at(prefix_length(line).unwrap_or(0));
         let message = Self { prefix, body };
         if prefix.is_empty() || !body.is_empty() {
@@ -96,7 +97,9 @@ impl<'a> Message<'a> {
 
 fn prefix_length(line: &[u8]) -> Option<usize> {
     let mut words = line.splitn(3, |byte| *byte == b' ');
-    let (word, sender, _) = (words.next()?, words.next()?, words.next()?);
+    let word = words.next()?;
+    let sender = words.next()?;
+    words.next()?;
     let is_id = !sender.is_empty() && sender.iter().all(u8::is_ascii_digit);
     is_id.then_some(word.len() + sender.len() + 2)
 }
@@ -150,7 +153,8 @@ mod tests {
     #[test]
     fn no_body_looks_empty() {
         for byte in 0..=u8::MAX {
-            let (prefix, body) = (&b"toy 3 "[..], &[byte][..]);
+            let prefix = &b"toy 3 "[..];
+            let body = &[byte][..];
             let dump = Message { prefix, body }.dumped();
             assert_eq!(dump.is_none(), byte.is_ascii_graphic(), "{byte}");
         }

@@ -10,7 +10,9 @@ const IS_CHILD: &str = "IS_STUCK_SWEEP";
 /// Sweeps in a process in which seed 7 calls `fail`, and returns the first line that names a seed.
 fn complaint(test: &str, fail: fn() -> !) -> String {
     if env::var_os(IS_CHILD).is_some() {
-        let (seeds, jobs, time) = (5..9, 1, None);
+        let seeds = 5..9;
+        let jobs = 1;
+        let time = None;
         let run = |seed| {
             if seed == 7 {
                 fail()

@@ -527,7 +527,6 @@ pub fn second_server_on_a_directory_is_rejected<R: Runtime>() {
 
 /// Writes to a deleted or replaced file succeed, but the server must not go on acknowledging them.
 /// Moving the directory loses nothing.
-#[allow(missing_docs)]
 pub fn lost_files_end_a_running_server<R: Runtime>() {
     let losses: [fn(&Path); 3] = [
         |state| fs::remove_dir_all(state).unwrap(),

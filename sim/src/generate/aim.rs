@@ -164,7 +164,8 @@ fn a_described_message_is_a_cue_if_its_variant_is_new() {
         let name = ["Append", "Vote"][usize::from(body[0])];
         Some(format!("Message {{ term: {}, body: {name} }}", body[1]))
     };
-    let (mut cues, host) = (Cues::default(), Host(0));
+    let mut cues = Cues::default();
+    let host = Host(0);
     cues.opened(
         host,
         0,

@@ -47,7 +47,8 @@ pub(super) fn record(
     recorder.name_messages(&|message| world.describe(message));
     // The events that follow a panic may violate another property.
     let is_first = |(step, _): &(u64, _)| {
-        (panic.as_ref()).is_none_or(|panic| Some(step) <= panic.events.last())
+        let last_step = panic.as_ref().map(|panic| panic.events.last());
+        last_step.is_none_or(|last| Some(step) <= last)
     };
     let found = patient.violation.filter(is_first);
     Ok((recorder, found.map(|(_, violation)| violation).or(panic)))

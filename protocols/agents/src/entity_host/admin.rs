@@ -1,6 +1,6 @@
 //! Serves an operator's [`AdminRequest`].
 
-use super::calls::EntityRequest;
+use super::request::EntityRequest;
 use super::space::check_import;
 use super::{EntityHost, Server, UnknownType, Waiter, unknown_type};
 use crate::event::Cx;

@@ -6,6 +6,7 @@ use super::Waiter;
 use super::connections::Connections;
 use super::executors::Executors;
 use super::goodbyes::Visits;
+use super::request::EntityRequest;
 use super::server::{Server, Shard};
 use super::space::check_call;
 use crate::agent::BucketAddress;
@@ -34,16 +35,6 @@ pub(super) struct Calls {
     /// The number of the open request for each poll.
     polls: BTreeMap<Poll, u64>,
     pub(super) visits: Visits,
-}
-
-/// A valid request for one entity.
-pub(super) struct EntityRequest<'a> {
-    /// The index of the agent that holds the entity's type.
-    pub(super) agent: usize,
-    pub(super) key: &'a str,
-    pub(super) operation: Operation<'a>,
-    /// What is logged for it.
-    pub(super) command: String,
 }
 
 /// A client's call that is not in the log, and has no reply yet.

@@ -8,9 +8,10 @@
 
 use super::Waiter;
 use super::batches::{Entity, entity_of, send_task};
-use super::calls::{EntityRequest, Unlogged};
+use super::calls::Unlogged;
 use super::recent::{Ended, Verdict};
 use super::reports::{Checker, Entry};
+use super::request::EntityRequest;
 use super::server::{Server, Shard};
 use super::supervisors::{Run, Supervisors, Work};
 use crate::agent::BucketAddress;

@@ -16,10 +16,11 @@ mod backoff;
 mod table;
 
 use super::Waiter;
-use super::calls::{EntityRequest, Unlogged};
+use super::calls::Unlogged;
 use super::connections::{Connections, send};
 use super::declarations::Declarations;
 use super::recent::{Ended, Verdict};
+use super::request::EntityRequest;
 use super::server::{Server, Shard};
 use super::supervisors::Supervisors;
 use crate::agent::BucketAddress;

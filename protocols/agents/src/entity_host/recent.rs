@@ -2,7 +2,7 @@
 //!
 //! Every call passes through here, so a run is one string, and its trace is derived when it is read.
 
-use super::calls::EntityRequest;
+use super::request::EntityRequest;
 use super::server::{Server, Shard};
 use crate::agent::BucketAddress;
 use crate::entities::traces::{span_of, trace_of};

@@ -3,7 +3,7 @@
 //! accepted may use a reserve, and waits once that is gone.
 
 use super::Server;
-use super::calls::EntityRequest;
+use super::request::EntityRequest;
 use super::server::Shard;
 use crate::agent::BucketAddress;
 use crate::entities::quota::Claim;

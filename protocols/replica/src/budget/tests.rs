@@ -62,7 +62,8 @@ impl Server {
     }
 
     fn is_held(&mut self, left: u64) -> bool {
-        let (room, sizes) = (self.room(), (self.state, 0));
+        let room = self.room();
+        let sizes = (self.state, 0);
         let credit = self
             .budget
             .credit(Instant::ZERO, room, sizes, self.logged, Some(left));

@@ -266,7 +266,9 @@ impl Run<'_> {
             15 if defers => Action::PutLater,
             _ => Action::Put,
         };
-        let (mut bytes, mut stored, mut deferred) = (0, Vec::new(), Vec::new());
+        let mut bytes = 0;
+        let mut stored = Vec::new();
+        let mut deferred = Vec::new();
         let mut refusals = 0;
         while refusals < 6 {
             let next = self.keys.len() as u64;

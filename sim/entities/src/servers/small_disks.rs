@@ -55,7 +55,7 @@ impl Dialect for Calls {
             "ok" => Reply::Done(
                 fields
                     .next()
-                    .and_then(|it| it.trim_matches('"').parse().ok()),
+                    .and_then(|text| text.trim_matches('"').parse().ok()),
             ),
             "full" => Reply::Full,
             _ => Reply::Unknown,
@@ -72,7 +72,9 @@ impl Dialect for Calls {
             return Some(format!("work\tw\t64\t{KIND}"));
         };
         let fields: Vec<_> = line.strip_prefix("task\t")?.split('\t').collect();
-        let (task, handler, arguments) = (fields.first()?, fields.get(7)?, fields.get(8)?);
+        let task = fields.first()?;
+        let handler = fields.get(7)?;
+        let arguments = fields.get(8)?;
         let version = fields.get(9).and_then(|state| state.get(6..12));
         let effects = match *handler {
             "put" => format!("state\t{arguments}\treturn\tok\tnull"),

@@ -274,7 +274,9 @@ impl Clients<'_> {
         let Some(group) = group.filter(|_| !KeyValue::is_query(message)) else {
             return Ok(None);
         };
-        let state = self.groups.replicas[group].as_ref().map(|it| &it.state);
+        let state = self.groups.replicas[group]
+            .as_ref()
+            .map(|replica| &replica.state);
         // A retry must get the reply of the attempt that has taken effect.
         if let (Header::Once(id), Some(state)) = (request.header, state)
             && state.sessions.has_had(id)

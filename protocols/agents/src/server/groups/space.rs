@@ -186,7 +186,10 @@ impl Groups {
             let soonest = cx.now() + Duration::from_micros(1);
             let credit = self.space.credit(cx);
             for (group, replica) in self.replicas.iter().enumerate() {
-                if replica.as_ref().is_some_and(|it| it.awaits_credit(credit)) {
+                if replica
+                    .as_ref()
+                    .is_some_and(|replica| replica.awaits_credit(credit))
+                {
                     self.timers.set_alarm(group, Some(soonest));
                 }
             }
@@ -225,7 +228,8 @@ impl Groups {
         }
         self.space.allowance = allowance;
         self.space.missing = missing;
-        let (free, logged) = (room.free.unwrap_or(0), journal.logged);
+        let free = room.free.unwrap_or(0);
+        let logged = journal.logged;
         if allowance.min(Allowance::Growth(4 * credit.proposing)) >= Allowance::plenty(room.unit) {
             self.space.calm = Some(Calm {
                 free,
@@ -243,7 +247,10 @@ impl Groups {
             return Some(self.space.allowance);
         }
         let peer = peers.get(server).filter(|peer| peer.is_up)?;
-        Some(peer.space.map_or(Allowance::UNLIMITED, |it| it.allowance))
+        Some(
+            peer.space
+                .map_or(Allowance::UNLIMITED, |space| space.allowance),
+        )
     }
 
     /// Returns which writes a group has room for. A minority of its voters may lack that room.
@@ -318,7 +325,10 @@ impl Groups {
         what: &str,
         needed: Allowance,
     ) -> Result<(), String> {
-        let Some(allowance) = self.allowance_of(peers, server).filter(|it| *it < needed) else {
+        let Some(allowance) = self
+            .allowance_of(peers, server)
+            .filter(|allowance| *allowance < needed)
+        else {
             return Ok(());
         };
         let missing = needed.to_number() - allowance.to_number();

@@ -213,7 +213,8 @@ impl<'a> Clients<'a> {
 
     fn say(&mut self, client: Client, line: &str) {
         let mut text = format!("{line}\n");
-        if !self.engine.observer().1.open.contains_key(&client) {
+        let is_open = self.engine.observer().1.open.contains_key(&client);
+        if !is_open {
             self.engine.observer().1.open.insert(client, String::new());
             self.engine.apply(&Change::Open(client, MASTERS));
             text.insert_str(0, self.dialect.greeting());
@@ -285,9 +286,10 @@ impl<'a> Clients<'a> {
         let mut awaited = BTreeMap::<u64, (Client, usize)>::new();
         let oldest = self.attempts + 1;
         while !due.is_empty() || !awaited.is_empty() {
-            let (now, running) = (self.engine.now(), self.running());
+            let now = self.engine.now();
+            let running = self.running();
             if now > deadline {
-                let index = replies.iter().position(|it| it.0 == Reply::Unknown);
+                let index = replies.iter().position(|reply| reply.0 == Reply::Unknown);
                 let request = index.map(|index| requests[index]);
                 return violated("progress", format!("{request:?} has no definite reply"));
             }
