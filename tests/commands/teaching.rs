@@ -32,7 +32,8 @@ fn the_manual_shows_the_real_output() {
         let output = sim(&arguments.split(' ').collect::<Vec<_>>());
         // The hash and the number of events change with the server's code.
         let plain = |text: &str| text.split(" in ").next().map(str::to_owned);
-        for (line, shown) in said(&output).lines().zip(shown.lines()) {
+        let printed = String::from_utf8_lossy(&output.stderr).into_owned() + &said(&output);
+        for (line, shown) in printed.lines().zip(shown.lines()) {
             assert_eq!(plain(line), plain(shown), "{arguments}");
         }
         assert_eq!(output.status.success(), !arguments.contains("--broken"));
