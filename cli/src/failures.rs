@@ -31,6 +31,13 @@ pub(crate) fn replay(program: &str, subject: &dyn AnySubject) -> String {
     format!("{program} replay{}", subject.options())
 }
 
+/// Returns the line of a report that says how to continue shrinking the plan at `path`.
+pub(crate) fn shrink_further(program: &str, subject: &dyn AnySubject, path: &Path) -> String {
+    let options = subject.options();
+    let path = shell_path(path);
+    format!("shrink further: {program} shrink{options} {path} --time 60s")
+}
+
 /// Prints a failure, and the command that replays its plan, if that is in a file.
 pub(crate) fn print_failure(mut failed: FailedRun) -> Result<(), Failure> {
     // The simulator knows no shell, so it would leave the path unquoted.
@@ -98,10 +105,7 @@ pub(crate) fn report_violation(
     let unfinished = failed.path.clone().filter(|_| failed.is_unfinished);
     print_failure(failed)?;
     if let Some(path) = unfinished {
-        let path = shell_path(&path);
-        print_line(format_args!(
-            "shrink further: {program} shrink{options} {path} --time 60s"
-        ))?;
+        print_line(shrink_further(program, subject, &path))?;
     }
     match view {
         Ok(Some(path)) => print_line(format_args!("view: {}", path.display()))?,

@@ -7,7 +7,7 @@
 
 use crate::failure::Failure;
 pub use crate::failures::{Failures, report_failure, write_error};
-use crate::failures::{inactive_options, print_failure, replay, report_violation};
+use crate::failures::{inactive_options, print_failure, replay, report_violation, shrink_further};
 use crate::input;
 pub use crate::input::duration;
 use crate::output::{print, print_error, print_line, shell_path};
@@ -321,11 +321,7 @@ impl Shrink {
             shell_path(into)
         ))?;
         if !shrunk.minimal {
-            let options = subject.options();
-            let into = shell_path(into);
-            print_line(format_args!(
-                "shrink further: {program} shrink{options} {into} --time 60s"
-            ))?;
+            print_line(shrink_further(program, subject, into))?;
         }
         Ok(ExitCode::SUCCESS)
     }

@@ -5,7 +5,8 @@ use chatroom_cli::simulation::{Profile, Simulation};
 use chatroom_core::{CloseReason, Config, Context, Limits, Protocol, Receipt};
 use chatroom_machine::{Conn, Event, Level};
 use chatroom_sim::failure::Failure;
-use chatroom_sim::plan::Change;
+use chatroom_sim::plan::{Change, Plan};
+use chatroom_sim::shrink::Budget;
 use chatroom_sim::subject::record;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -134,6 +135,24 @@ fn a_report_marks_every_event_of_the_guilty_step() {
         let mut marked = failure.lines.iter().filter(|line| line.starts_with('>'));
         assert!(marked.any(|line| line.ends_with(event)), "{failure}");
     }
+}
+
+#[test]
+fn a_report_on_liveness_shows_the_last_message_from_each_peer() {
+    let simulation = Simulation::<Market>::new(|_, _| 0)
+        .describe(|bytes| postcard::from_bytes::<Message>(bytes).ok())
+        .eventually("silent", |cluster| assert!(cluster.requests().is_empty()));
+    let plan = "chatroom-plan 1\nseed 1\nhosts 2\nwarm-up 1\ntrouble 1\nheal 1\nend 9000000\n\
+                at 0 start 0\nat 0 start 1\nat 500000 open 0/0 1\nat 600000 say 0/0 \"0\\n\"\n";
+    let plan = Plan::parse(plan.as_bytes()).unwrap();
+    let budget = Budget {
+        runs: 0,
+        ..Budget::default()
+    };
+    let failure = Failure::of_plan(&simulation, &plan, budget, "replay");
+    let failure = failure.unwrap().unwrap();
+    assert_shows(&failure, "from server0: Offer { amount: 0 }");
+    assert_shows(&failure, "from server1: Decline");
 }
 
 #[test]

@@ -30,12 +30,12 @@ pub struct Budget {
 }
 
 impl Default for Budget {
-    /// 20,000 runs. The limit of 45 seconds is only for a very slow protocol, because
-    /// [`shrink_plan`](crate::subject::shrink_plan) also limits the simulated events of this budget.
+    /// 20,000 runs. [`shrink_plan`](crate::subject::shrink_plan) also limits the simulated events of
+    /// this budget, so the limit of ten minutes ends only a search whose handlers are very slow.
     fn default() -> Self {
         Self {
             runs: 20_000,
-            time: StdDuration::from_secs(45),
+            time: StdDuration::from_secs(600),
         }
     }
 }

@@ -148,6 +148,23 @@ fn a_report_is_bounded_with_many_marks_or_none() {
 }
 
 #[test]
+fn a_report_says_whom_a_heal_resumes() {
+    let changes = ["pause 1", "resume 1", "pause 2", "heal"];
+    let subject = LateMonitor(b"absent", Vec::new());
+    let budget = Budget {
+        runs: 0,
+        ..Budget::default()
+    };
+    let failure = Failure::of_plan(&subject, &plan(changes), budget, "");
+    let mut lines = failure.unwrap().unwrap().lines;
+    lines.retain(|line| line.ends_with("resumes"));
+    assert!(
+        lines.len() == 1 && lines[0].contains("server2"),
+        "{lines:?}"
+    );
+}
+
+#[test]
 fn a_long_plan_shrinks_in_few_runs() {
     let needed = plan(["open 0/0 1", "pause 2", r#"say 0/0 "nee""#]);
     let changes = |plan: &Plan| -> Vec<Change> {

@@ -212,6 +212,38 @@ fn a_sweep_that_keeps_going_counts_and_reports_each_group() {
     assert_eq!(pages.count(), said.matches(", first seed ").count());
 }
 
+#[test]
+fn a_failing_sweep_prints_its_coverage_last_and_only_on_request() {
+    let folder = folder();
+    let sweep = format!("sim sweep --no-timer --failures {}", folder.display());
+    let plain = text(&run("counter", &sweep).stdout);
+    assert!(!plain.contains("liveness checked"), "{plain}");
+    let said = text(&run("counter", &format!("{sweep} --coverage")).stdout);
+    let (report, coverage) = said.split_once("\ncoverage:\n").expect("the coverage");
+    assert!(report.contains("violates agreement"), "{said}");
+    assert!(coverage.contains("liveness checked"), "{said}");
+}
+
+#[test]
+fn shrinking_that_stops_early_names_a_command_that_continues() {
+    let folder = folder();
+    let plan = folder.join("full.plan");
+    let files = format!(
+        "--output {} --failures {}",
+        plan.display(),
+        folder.display()
+    );
+    run("counter", &format!("sim run --broken --seed 0 {files}"));
+    let shrink = format!("sim shrink --broken {} --time 1ms", plan.display());
+    let said = text(&run("counter", &shrink).stdout);
+    let (_, further) = said.split_once("shrink further: counter ").expect(&said);
+    let said = text(&run("counter", further.trim()).stdout);
+    assert!(
+        said.contains(", minimal") && !said.contains("further"),
+        "{said}"
+    );
+}
+
 /// The guides' excerpts are compiled as part of the examples, or of a documentation test.
 #[test]
 fn the_guides_to_protocols_quote_real_code() {

@@ -40,11 +40,16 @@ pub(super) fn rows(recorder: &Recorder, violation: &Violation) -> Vec<Row> {
     // The checker of a narrated run judges the narrated events, which have no steps.
     let steps = violation.events.iter().filter(|_| !is_narrated);
     let marked: BTreeSet<_> = steps.filter_map(|step| position(records, *step)).collect();
+    let messages = messages(recorder);
+    let mut all_causes: BTreeSet<_> = marked.iter().flat_map(|at| causes(records, *at)).collect();
+    if marked.last().is_some_and(|at| records[*at].kind == "over") {
+        all_causes.extend(last_exchange(records, &messages));
+    }
     let mut reader = Reader {
         recorder,
         is_narrated,
-        messages: messages(recorder),
-        causes: marked.iter().flat_map(|at| causes(records, *at)).collect(),
+        messages,
+        causes: all_causes,
         marked: &marked,
         fragments: marked
             .iter()
@@ -104,6 +109,17 @@ pub(super) fn rows(recorder: &Recorder, violation: &Violation) -> Vec<Row> {
     rows
 }
 
+/// Returns the last message that each server got from each peer. If a run ends without progress,
+/// these show what the servers keep repeating, or which of them has fallen silent.
+fn last_exchange(records: &[Record], messages: &BTreeMap<usize, Vec<String>>) -> Vec<usize> {
+    let reads = messages
+        .keys()
+        .filter(|at| records[**at].kind == "received");
+    let by_direction = reads.map(|&at| ((records[at].lane, records[at].peer), at));
+    let last: BTreeMap<_, _> = by_direction.collect();
+    last.into_values().collect()
+}
+
 struct Reader<'a> {
     recorder: &'a Recorder,
     is_narrated: bool,
@@ -136,6 +152,12 @@ impl Reader<'_> {
             (Lane::Client(_), _) => (Class::Routine, self.connected.remove(&record.link)),
             (_, "event") => return self.classify_event(index),
             (_, "crashed" | "done" | "disk-failed") => (Class::Fault, true),
+            // A `heal` does not say whom it resumes.
+            (_, "resumed") => {
+                let previous = self.recorder.records[..index].last();
+                let change = previous.and_then(|previous| previous.change.as_ref());
+                (Class::Fault, !matches!(change, Some(Change::Resume(_))))
+            }
             (_, "received") if self.fragments.contains(&index) => (Class::Cause, true),
             (_, "received") => {
                 let is_from_server = matches!(record.peer, Some(Lane::Host(_)));
@@ -255,10 +277,13 @@ impl Reader<'_> {
                 Some(end) if end.kind == "stored" => {
                     format!("storing {text} (synced at {})", end.at)
                 }
-                Some(_) => format!("storing {text} (the server exits before the sync)"),
+                Some(_) => {
+                    format!("storing {text} (never synced: this and later records may be lost)")
+                }
                 None => format!("storing {text}"),
             },
             (_, "disk-failed") => format!("exits: {text}"),
+            (_, "resumed") => "resumes".to_owned(),
             (Lane::Plan | Lane::Client(_), _) | (_, "event" | "killed" | "crashed" | "done") => {
                 text
             }
