@@ -55,6 +55,12 @@ impl View {
         u64::from(self.tail().since) << 32 | u64::from(self.version)
     }
 
+    /// Returns whether this view may follow `earlier`. A tail that `earlier` has removed leads another
+    /// chain, whose history may differ.
+    fn continues(&self, earlier: &Self) -> bool {
+        self.number() > earlier.number() && earlier.members.contains(self.tail())
+    }
+
     fn has(&self, id: u32, generation: Generation) -> bool {
         self.members
             .iter()
@@ -291,7 +297,7 @@ impl Membership {
                 .members
                 .iter()
                 .filter(|member| !view.members.contains(member));
-            view.number() > own.number() && removed.all(|member| self.is_gone(member))
+            view.continues(own) && removed.all(|member| self.is_gone(member))
         };
         let views = self.tails().map(|(_, _, view)| view);
         views
@@ -320,7 +326,7 @@ impl Membership {
                 .members
                 .iter()
                 .any(|member| own.members.contains(member));
-            let is_next = view.number() > own.number() && view.has(self.id, self.generation);
+            let is_next = view.continues(own) && view.has(self.id, self.generation);
             is_related && view != own && !is_next
         })
     }
