@@ -923,6 +923,17 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
         for peer in up.into_iter().filter(|_| late) {
             self.send_requests(peer);
         }
+        // The leader's own acceptor refuses too while its disk lacks room, and its vote may be needed.
+        if let Role::Leading(leader) = &self.role
+            && late
+        {
+            let id = self.group.id;
+            for message in leader.requests_to(id, frontier) {
+                if let Message::P2a(..) = message {
+                    self.out.send(id, message);
+                }
+            }
+        }
     }
 
     /// Returns all records that a snapshot of the slots below `slot` does not replace.
