@@ -5,14 +5,16 @@ use std::collections::BTreeMap;
 
 /// The kinds of faults, named as in plans. A `partition` is a `cut` that removes the last path
 /// between two servers, in both directions.
-const FAULTS: [&str; 26] = [
+const FAULTS: [&str; 29] = [
     "buffer",
     "clog",
     "connects",
     "cut",
     "cut-file",
     "damage",
+    "delay-message",
     "drift",
+    "duplicate-message",
     "fail-sync",
     "flip-bit",
     "full-disk",
@@ -23,6 +25,7 @@ const FAULTS: [&str; 26] = [
     "lag",
     "lose-disk",
     "lose-file",
+    "lose-message",
     "partition",
     "pause",
     "power-cut",
@@ -49,6 +52,12 @@ pub struct Activity {
     pub answered: u64,
     /// The number of requests that never left their clients, for lack of a working connection.
     pub unsent: u64,
+    /// The number of seeds that lost aimed faults and steady requests, because the subject edits the
+    /// [generated](crate::generate) plans.
+    pub weakened: u64,
+    /// The number of runs in which the servers refused every request after they should have
+    /// recovered. Only a checker that understands the replies can count these.
+    pub refusing: u64,
 }
 
 impl Activity {
@@ -58,6 +67,8 @@ impl Activity {
             sent: 0,
             answered: 0,
             unsent: 0,
+            weakened: 0,
+            refusing: 0,
         }
     }
 
@@ -88,5 +99,7 @@ impl Activity {
         self.sent += other.sent;
         self.answered += other.answered;
         self.unsent += other.unsent;
+        self.weakened += other.weakened;
+        self.refusing += other.refusing;
     }
 }

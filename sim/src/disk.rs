@@ -283,6 +283,12 @@ impl SimDisk {
         self.0.borrow().hangs
     }
 
+    /// Returns whether the next write or sync fails.
+    pub(crate) fn is_failing(&self) -> bool {
+        let image = self.0.borrow();
+        image.full || image.sync_fails
+    }
+
     pub(crate) fn has_files(&self) -> bool {
         !self.0.borrow().names.is_empty()
     }

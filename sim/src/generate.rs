@@ -2,33 +2,40 @@
 //! and a quiet period in which the servers must recover.
 //!
 //! Every protocol gets its faults from this generator. The protocol's [`Commands`] supply the
-//! workload, and say which disk failures it claims to tolerate. The seed chooses one of four
-//! schedules:
+//! workload, and say which failures it claims to tolerate. The seed chooses one of five schedules:
 //!
 //! - *Scattered*: independent faults of all kinds overlap for a few seconds.
 //! - *Storm*: crashes, pauses and partitions come in rounds, with time for progress between them.
+//! - *Majority*: only a bare majority is connected, and its members are exchanged.
 //! - *Absences*: long pauses and partitions come in rounds.
 //! - *Rollback*: one disk is restored from an old image, if [`Commands::notices_old_disks`].
 //!
-//! Before a [subject](crate::subject) checks a storm, absences or rollback plan, it makes
-//! a *trial run*, in which clients send a steady stream of requests. In a storm, the trial run also
-//! injects extra faults that coincide with state changes such as elections. These requests and
-//! faults are then added to the plan as ordinary changes.
+//! A [subject](crate::subject) completes all but scattered plans in a *trial run*, in which clients
+//! send a steady stream of requests. With a storm or a majority, the trial run also injects faults
+//! that coincide with state changes such as elections. These requests and faults are then added to
+//! the plan as ordinary changes.
 //!
-//! You can safely filter out the faults that your protocol does not tolerate. The trial run is
-//! skipped if you have edited the plan's changes, and it only adds kinds of faults that the plan
-//! already contains.
+//! [`Subject::plan`](crate::subject::Subject::plan) can safely filter out the faults that its
+//! protocol does not tolerate. If it removes or alters a change, there is no trial run. Otherwise it
+//! is called again after the trial run, and the generator then returns the completed plan for it to
+//! filter. A sweep warns of the faults that it loses in this way, so it is better to state your
+//! limits in [`Commands`]. It also warns if the generator ran on another thread, which rules out a
+//! trial run.
 
 mod aim;
 mod data_loss;
 mod draft;
+mod exchanges;
 mod faults;
+mod majority;
+mod messages;
 mod nemesis;
 mod power_cuts;
 mod profile;
 mod rounds;
 mod scattered;
 mod schedule;
+mod stretch;
 mod traffic;
 pub(crate) mod trial;
 
@@ -36,9 +43,12 @@ pub use faults::add_fault;
 pub use profile::{Families, Profile};
 
 use crate::names::{Client, Host};
-use crate::plan::{Change, DiskFamilies, Plan, add_disk_faults, add_old_disk};
+use crate::plan::{
+    Change, DiskFamilies, MOST_DOWN_NOTE, Plan, SPLIT_BATCHES_NOTE, add_disk_faults, add_old_disk,
+};
 use crate::random::Choice;
 use chatroom_machine::{Duration, Instant, ListenerId};
+use draft::Tactic;
 use schedule::Schedule;
 
 /// A millisecond in microseconds, the unit of a [`PlanBuilder`]'s times.
@@ -51,6 +61,8 @@ const REVIVAL: u64 = 200 * MS;
 /// How long a run continues after all faults have ended, in microseconds. This is the deadline for
 /// liveness properties.
 pub const END: u64 = 4_500 * MS;
+/// The default of [`Commands::recovery_time`], for which the lengths of faults are chosen.
+const RECOVERY_TIME: Duration = Duration::from_millis(4_000);
 
 /// A protocol's workload, and the failures that it claims to tolerate.
 ///
@@ -99,6 +111,27 @@ pub trait Commands {
     /// Returns how many times in one run a server may come back with an empty disk.
     fn tolerated_disk_losses(&self) -> u8 {
         0
+    }
+
+    /// Returns how many servers may be down at once, if there is a limit. A fault that would crash
+    /// or stop one more does nothing. Paused and partitioned servers do not count.
+    fn tolerated_outages(&self) -> Option<u16> {
+        None
+    }
+
+    /// Returns whether messages between servers may be lost, duplicated and reordered within a
+    /// session. The servers must frame their messages as the core does. In a plan, these faults are
+    /// values of [`Change::Damage`].
+    fn tolerates_unreliable_messages(&self) -> bool {
+        false
+    }
+
+    /// Returns how long servers may need to recover from a fault. If that is more than the default
+    /// of 4 seconds, the generator stretches the period of faults, with all that the workload has
+    /// put into it, so that some faults last about as long. It does not extend the time after the
+    /// heal.
+    fn recovery_time(&self) -> Duration {
+        RECOVERY_TIME
     }
 
     /// Adds the operator's actions after `host` has come back with an empty disk at the time `at`.
@@ -168,10 +201,13 @@ pub fn generate<C: Commands>(
     setup: impl FnOnce(&mut Plan, Families, Choice) -> C,
 ) -> Plan {
     let choice = Choice::seed(seed).on(C::NAME);
-    let has_rounds = Schedule::draw(profile, choice) != Schedule::Scattered;
+    let schedule = Schedule::draw(profile, choice);
     let hosts = match choice.on("hosts").below(16) {
         // Three servers need the fewest faults in a row to lose a majority's knowledge.
-        _ if has_rounds && choice.on("three").chance(600) => 3,
+        _ if schedule != Schedule::Scattered && choice.on("three").chance(600) => 3,
+        // Two majorities of an even number of servers share at least two.
+        ..10 if schedule == Schedule::Majority => 3,
+        _ if schedule == Schedule::Majority => 5,
         0 => 2,
         1..=6 => 3,
         7..=10 => 4,
@@ -232,15 +268,16 @@ pub fn generate_for<C: Commands>(
     }
     builder.members();
     builder.add_data_loss();
-    let aimed = match schedule {
+    let tactic = match schedule {
         Schedule::Rollback => {
             builder.add_rollback(choice.on("rollback"));
-            Vec::new()
+            Some(Tactic::Strikes(Vec::new()))
         }
-        Schedule::Storm => builder.add_storm(),
+        Schedule::Storm => Some(builder.add_storm()),
+        Schedule::Majority => builder.add_majority().or_else(|| Some(builder.add_storm())),
         Schedule::Absences => {
             builder.add_absences();
-            Vec::new()
+            Some(Tactic::Strikes(Vec::new()))
         }
         Schedule::Scattered => {
             if may_roll_back {
@@ -248,15 +285,29 @@ pub fn generate_for<C: Commands>(
             }
             builder.freeze();
             builder.add_link_faults();
-            Vec::new()
+            None
         }
     };
+    let has_message_faults = builder.add_message_faults(profile);
+    let scale = builder.stretch();
     builder.connect_clients();
+    builder.add_notes();
+    draft::add_submitted(&mut builder.plan, choice);
     if !commands.has_volumes() {
         power_cuts::withhold(&mut builder.plan);
     }
-    if has_rounds {
-        builder.attach_draft(aimed);
+    if let Some(tactic) = tactic {
+        builder.plan.add_note(draft::NOTE, profile);
+        // Drawing them advances a workload's counters, which must not depend on who asks for the plan.
+        let requests = builder.steady_requests();
+        draft::offer(|| draft::Draft {
+            choice,
+            plan: builder.plan.clone(),
+            tactic,
+            has_message_faults,
+            scale,
+            requests,
+        });
     }
     builder.plan
 }
@@ -307,6 +358,16 @@ impl<C: Commands> PlanBuilder<'_, C> {
 
     fn any_host(&self, choice: Choice) -> Host {
         faults::any_host(self.plan.hosts, choice)
+    }
+
+    /// Adds the notes that the engine reads. Saved plans without them run as they always have.
+    fn add_notes(&mut self) {
+        if self.families.crash {
+            self.plan.add_note(SPLIT_BATCHES_NOTE, 500);
+        }
+        if let Some(most) = self.commands.tolerated_outages() {
+            self.plan.add_note(MOST_DOWN_NOTE, most);
+        }
     }
 
     /// Sorts the plan, and connects a host's clients after each of its starts before the heal.

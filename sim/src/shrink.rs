@@ -10,7 +10,7 @@
 mod parts;
 
 use crate::names::{Client, Host};
-use crate::plan::{Change, Direction, Net, Plan};
+use crate::plan::{Change, Direction, Net, Plan, SPLIT_BATCHES_NOTE};
 use chatroom_machine::{Duration, Instant};
 use parts::Parts;
 use std::collections::BTreeSet;
@@ -92,6 +92,7 @@ pub(crate) fn shrink_before(
         shrinker.drop_blocks(Parts::lines);
         shrinker.heal_at_once();
         shrinker.simplify_net();
+        shrinker.edit(|plan| _ = plan.notes.remove(SPLIT_BATCHES_NOTE));
         shrinker.shorten();
         shrinker.round_times();
         let spent = shrinker.is_spent();

@@ -10,7 +10,7 @@ use crate::engine::flood::FLOOD;
 use crate::engine::{Engine, Outcome, World};
 use crate::generate::{Profile, trial};
 use crate::observer::{Observer, Violation};
-use crate::plan::{FLOOD_LIMIT_NOTE, Plan, PlanError};
+use crate::plan::{FLOOD_LIMIT_NOTE, Plan, PlanError, SPLIT_BATCHES_NOTE};
 use crate::shrink::{Budget, Shrunk, shrink, shrink_before};
 use crate::sometimes::Sometimes;
 use crate::sweep::Verdict;
@@ -30,7 +30,7 @@ pub trait Subject {
     type Judge: Observer<<Self::World as World>::Machine>;
 
     /// Returns the plan of a seed. It must be within bounds and accepted by
-    /// [`prepare`](Self::prepare).
+    /// [`prepare`](Self::prepare). This may be called [several times](crate::generate) for one seed.
     fn plan(&self, seed: u64, profile: Profile) -> Plan;
 
     /// Creates the world and the checker for a plan.
@@ -38,6 +38,16 @@ pub trait Subject {
     /// # Errors
     /// The plan is unsuitable for this protocol.
     fn prepare(&self, plan: &Plan) -> Result<(Self::World, Self::Judge), PlanError>;
+
+    /// Returns whether a sweep may check a [trial run](crate::generate), instead of simulating the
+    /// seed a second time. The checker is then prepared for a plan that lacks the faults and requests
+    /// of the trial run, and learns of them from [`Event::Change`](crate::observer::Event::Change).
+    ///
+    /// Return true unless the checker would overlook a violation that way. A false alarm only costs
+    /// time, since every violation is confirmed with the completed plan.
+    fn checks_trial_runs(&self) -> bool {
+        false
+    }
 
     /// Returns the command-line options that select this subject, each preceded by a space.
     fn options(&self) -> String {
@@ -80,6 +90,12 @@ pub trait AnySubject {
         None
     }
 
+    /// Returns the [`verdict`](Self::verdict) on the [`plan`](Self::plan) of a seed.
+    #[doc(hidden)]
+    fn seed_verdict(&self, seed: u64, profile: Profile) -> Result<Verdict, PlanError> {
+        self.verdict(&self.plan(seed, profile))
+    }
+
     /// Runs a plan and checks it.
     ///
     /// # Errors
@@ -112,12 +128,21 @@ pub trait AnySubject {
 
 impl<S: Subject> AnySubject for S {
     fn plan(&self, seed: u64, profile: Profile) -> Plan {
-        let plan = Subject::plan(self, seed, profile);
-        self.after_trial_run(&plan).unwrap_or(plan)
+        trial::complete_seed(self, seed, profile, false).plan
     }
 
     fn after_trial_run(&self, plan: &Plan) -> Option<Plan> {
-        trial::complete(self, plan)
+        trial::resume(self, plan)
+    }
+
+    fn seed_verdict(&self, seed: u64, profile: Profile) -> Result<Verdict, PlanError> {
+        let completed = trial::complete_seed(self, seed, profile, self.checks_trial_runs());
+        let mut verdict = match completed.outcome {
+            Some(outcome) => judged::<S>(outcome).verdict,
+            None => self.verdict(&completed.plan)?,
+        };
+        verdict.sometimes.activity.weakened += u64::from(completed.is_weakened);
+        Ok(verdict)
     }
 
     fn judge(&self, plan: &Plan) -> Result<Judged, PlanError> {
@@ -164,6 +189,22 @@ impl Judged {
     }
 }
 
+/// Checks a plan's bounds, and creates its world and its checker.
+pub(crate) fn prepare<S: Subject>(
+    subject: &S,
+    plan: &Plan,
+) -> Result<(S::World, S::Judge), PlanError> {
+    plan.check()?;
+    subject.prepare(plan).or_else(|error| {
+        // A subject may refuse notes that it does not know, and this one is newer than some subjects.
+        let mut plain = plan.clone();
+        match plain.notes.remove(SPLIT_BATCHES_NOTE) {
+            Some(_) => subject.prepare(&plain),
+            None => Err(error),
+        }
+    })
+}
+
 /// Runs a plan with the checker.
 fn run_observed<S: Subject>(
     subject: &S,
@@ -172,8 +213,7 @@ fn run_observed<S: Subject>(
 ) -> Result<Outcome<S::Judge>, PlanError> {
     let completed = subject.after_trial_run(plan);
     let plan = completed.as_ref().unwrap_or(plan);
-    plan.check()?;
-    let (world, checker) = subject.prepare(plan)?;
+    let (world, checker) = prepare(subject, plan)?;
     // Of the many runs that find and shrink a failure, only the recorded one prints a backtrace.
     let engine = Engine::new(&world, plan, checker).without_backtrace();
     Ok(if has_hash {
@@ -186,7 +226,7 @@ fn run_observed<S: Subject>(
 fn judged<S: Subject>(outcome: Outcome<S::Judge>) -> Judged {
     let mut sometimes = S::sometimes(outcome.observer);
     sometimes.merge(&outcome.exemptions);
-    sometimes.activity = outcome.activity;
+    sometimes.activity.merge(&outcome.activity);
     Judged {
         verdict: Verdict {
             violation: outcome.violation,
@@ -220,7 +260,7 @@ pub fn run_seed(subject: &dyn AnySubject, seed: u64, profile: Profile) -> Judged
 /// # Panics
 /// If the generator creates a plan that is out of bounds.
 pub fn sweep_seed(subject: &dyn AnySubject, seed: u64, profile: Profile) -> Verdict {
-    generated(seed, subject.verdict(&subject.plan(seed, profile)))
+    generated(seed, subject.seed_verdict(seed, profile))
 }
 
 fn generated<T>(seed: u64, result: Result<T, PlanError>) -> T {

@@ -3,17 +3,18 @@
 //! caused what.
 
 mod messages;
+mod unsynced;
 mod write;
 
 pub use write::{Format, write_json_string};
 
 use crate::names::{Client, Host, Incarnation, Peer};
 use crate::observer::{Cause, Context, Event, Observer, Violation};
-use crate::plan::Change;
+use crate::plan::{Change, DiskFault};
 use chatroom_machine::Instant;
-use chatroom_machine::{Event as MachineEvent, Level, Machine};
+use chatroom_machine::{Event as MachineEvent, Level, Machine, VolumeId};
 use std::cell::OnceCell;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::{self, Write};
 
 /// How many bytes of a message are shown.
@@ -116,6 +117,8 @@ struct Ends {
     dialled: Option<usize>,
     closed: [Option<usize>; 2],
     writes: [VecDeque<PendingWrite>; 2],
+    /// How far each side's stream has been read.
+    read: [u64; 2],
 }
 
 /// An observer that keeps a [`Record`] of every event. Its memory grows with the run: use it for
@@ -135,6 +138,12 @@ pub struct Recorder {
     /// The protocol's messages that each read or write between servers completes, once they are
     /// [named](Self::name_messages).
     pub(crate) messages: Option<BTreeMap<usize, Vec<String>>>,
+    /// The writes that later ones have overtaken, and that have not arrived since.
+    pub(crate) lost: BTreeSet<usize>,
+    /// The records that a host had not synced when the change at this index killed it.
+    pub(crate) unsynced: BTreeMap<usize, Vec<String>>,
+    /// The number of the first record that is not durable, in each volume of each host.
+    first_unsynced: BTreeMap<(Host, VolumeId), u64>,
     /// See [`narrate`](Self::narrate).
     pub(crate) narration: Vec<(Instant, String, String)>,
 }
@@ -202,6 +211,16 @@ impl<M: Machine> Observer<M> for Recorder {
         context: &Context<'_, M>,
         event: &Event<'_, M::Event>,
     ) -> Result<(), Violation> {
+        if let Event::Change {
+            change: Change::Kill(host, _) | Change::Disk(host, DiskFault::PowerCut),
+        } = event
+            && let Some(machine) = context.machine(*host)
+        {
+            let texts = self.describe_unsynced(*host, machine);
+            self.unsynced.insert(self.records.len(), texts);
+        } else if let Event::Disk { who, event } = *event {
+            self.note_durable(who.host, event);
+        }
         let draft = self.draft(event);
         self.push(context.now, context.step, draft);
         Ok(())
@@ -339,8 +358,7 @@ impl Recorder {
                 bytes,
                 ..
             } => {
-                let from =
-                    self.consume_writes(*link, Peer::Host(*who), offset + bytes.len() as u64);
+                let from = self.consume_writes(*link, Peer::Host(*who), *offset, bytes.len());
                 Draft {
                     from,
                     ..Draft::of(*who, "received", String::new()).bytes(*link, *offset, bytes)
@@ -386,8 +404,7 @@ impl Recorder {
                 offset,
                 bytes,
             } => {
-                let end = offset + bytes.len() as u64;
-                let from = self.consume_writes(*link, Peer::Client(*client), end);
+                let from = self.consume_writes(*link, Peer::Client(*client), *offset, bytes.len());
                 Draft {
                     from,
                     ..Draft::of_client(*client, "received", String::new())
@@ -458,6 +475,7 @@ impl Recorder {
             dialled: None,
             closed: [None; 2],
             writes: [VecDeque::new(), VecDeque::new()],
+            read: [0; 2],
         })
     }
 
@@ -481,10 +499,20 @@ impl Recorder {
         self.ends(link).writes[side].push_back(PendingWrite { end, record });
     }
 
-    /// Returns the writes that contain the newly read bytes, which end at `end`.
-    fn consume_writes(&mut self, link: u64, by: Peer, end: u64) -> Vec<usize> {
-        let side = self.side(link, by);
-        let writes = &mut self.ends(link).writes[1 - side];
+    /// Returns the writes that contain the newly read bytes.
+    fn consume_writes(&mut self, link: u64, by: Peer, offset: u64, length: usize) -> Vec<usize> {
+        let end = offset + length as u64;
+        let sender = 1 - self.side(link, by);
+        let read = &mut self.ends(link).read[sender];
+        if offset < *read {
+            return self.find_write(link, by, offset).into_iter().collect();
+        }
+        *read = end;
+        let ends = self.links.get_mut(&link).expect("`ends` has added it");
+        let writes = &mut ends.writes[sender];
+        let skipped = writes.partition_point(|write| write.end <= offset);
+        self.lost
+            .extend(writes.drain(..skipped).map(|write| write.record));
         let mut from = Vec::new();
         while let Some(write) = writes.front().copied() {
             from.push(write.record);
@@ -497,6 +525,17 @@ impl Recorder {
             }
         }
         from
+    }
+
+    /// Returns the write of a message that `reader` gets late or again.
+    fn find_write(&mut self, link: u64, reader: Peer, offset: u64) -> Option<usize> {
+        let write = self.records.iter().rposition(|record| {
+            (record.kind, record.link) == ("sent", Some(link))
+                && record.lane != Lane::from(reader)
+                && record.range.is_some_and(|(start, _)| start <= offset)
+        })?;
+        self.lost.remove(&write);
+        Some(write)
     }
 
     fn add_close(&mut self, link: u64, by: Peer) {

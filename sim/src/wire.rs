@@ -25,7 +25,7 @@ pub(crate) struct Message<'a> {
 
 impl<'a> Message<'a> {
     /// Returns the first message of a stream and its length on the wire, unless it is unfinished.
-    fn parse(stream: &'a [u8]) -> Option<(Self, usize)> {
+    pub(crate) fn parse(stream: &'a [u8]) -> Option<(Self, usize)> {
         let end = stream.iter().position(|byte| *byte == b'\n')?;
         let line = &stream[..end];
         let rest = &stream[end + 1..];

@@ -329,7 +329,7 @@ fn early_receipts_are_moved_after_their_sending() {
 fn truncated_recordings_are_merged() {
     let (recordings, ..) = record(&generate(5, Profile::Crash), false);
     let whole = merge(&recordings);
-    for keep in [0, 1, 2, 7, 40] {
+    for keep in [0, 1, 2, 7, recordings[0].events.len() / 2] {
         let mut cut = recordings.clone();
         let events = &mut cut[0].events;
         events.truncate(keep);

@@ -2,7 +2,7 @@
 //!
 //! Each record belongs to a volume.
 
-use crate::format::{BLOCK_PAYLOAD, Checksum, RECORD_OVERHEAD, encode_record};
+use crate::format::{BLOCK_PAYLOAD, Checksum, RECORD_OVERHEAD, encode_record, encoded_size};
 use alloc::vec::Vec;
 use chatroom_machine::{
     Abandoned, Duration, Instant, LOG_BARRIER, Machine, Volume, VolumeId, VolumeKind,
@@ -84,6 +84,28 @@ impl Batch {
     #[must_use]
     pub fn is_small(&self) -> bool {
         self.bytes() <= SMALL
+    }
+
+    /// Makes this the batch that a driver would have taken if it had stopped earlier. `keep` gets each
+    /// volume and its number of records, and returns how many remain. This is for simulating a crash:
+    /// the batch must not be [finished](Batcher::finish).
+    #[doc(hidden)]
+    pub fn truncate(&mut self, keep: impl Fn(VolumeId, usize) -> usize) {
+        for part in self.parts.iter_mut().filter(|part| part.chunk.is_none()) {
+            let count = keep(part.volume, part.count);
+            if count >= part.count {
+                continue;
+            }
+            // A part has only the newest of its snapshots.
+            part.count = if part.kind == VolumeKind::Log {
+                count
+            } else {
+                0
+            };
+            let end = (0..part.count).fold(0, |at, _| at + encoded_size(&part.bytes[at..]));
+            part.bytes.truncate(end);
+            part.has_barrier &= part.count > 0;
+        }
     }
 
     /// Returns the number of the first record, and how many there are, for each volume.

@@ -144,6 +144,14 @@ pub fn encode_record(number: u64, record: &[u8], batch: &mut Vec<u8>) {
     batch.extend_from_slice(record);
 }
 
+/// Returns the size of the [encoded record](encode_record) with which `batch` begins.
+pub(crate) fn encoded_size(batch: &[u8]) -> usize {
+    let length = batch
+        .first_chunk()
+        .expect("a record begins with its length");
+    RECORD_OVERHEAD + u32::from_le_bytes(*length) as usize - 1
+}
+
 /// Appends a batch as blocks. A file's header has the number 0, the batches of records count from
 /// 1.
 pub fn encode_batch(number: u64, batch: &[u8], out: &mut Vec<u8>) {

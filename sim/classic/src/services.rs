@@ -90,20 +90,9 @@ impl<P: Chat> World for Together<P> {
 
 /// Returns the plan of a seed: that of a store, with clients of a chat.
 fn generate(seed: u64, profile: Profile) -> Plan {
-    let mut plan = kv::generate(seed, profile);
+    let mut plan = kv::generate_with_greeting(seed, profile, Some(STORE));
     // A service that starts again alone would forget everything, unnoticed by the checker.
     plan.notes.remove("durability");
-    let mut events = Vec::new();
-    for event in core::mem::take(&mut plan.events) {
-        let at = event.at;
-        let change = event.change.clone();
-        events.push(event);
-        if let Change::Open(client, MASTERS) = change {
-            plan.push(at, Change::Say(client, STORE.to_vec()));
-            events.append(&mut plan.events);
-        }
-    }
-    plan.events = events;
     let choice = Choice::seed(seed).on("chat");
     let heal = plan.phases.heal + slow::allowance(&plan);
     for host in (0..plan.hosts).map(Host) {
@@ -351,6 +340,10 @@ impl<P: Chat> Subject for Together<P> {
             ByLine::new(Part::new("chat", ChatJudge::new(plan))),
         );
         Ok((world, judges))
+    }
+
+    fn checks_trial_runs(&self) -> bool {
+        true
     }
 
     fn sometimes((mut store, mut chat): Self::Judge) -> Sometimes {

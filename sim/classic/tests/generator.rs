@@ -6,10 +6,11 @@ use chatroom_paxos::PaxosEvent as Unused;
 use chatroom_sim::engine::{Spawn, World};
 use chatroom_sim::generate::{Commands, PlanBuilder, Profile, generate_for};
 use chatroom_sim::names::{Client, Host};
-use chatroom_sim::plan::{Change, DiskFault, Plan, PlanError};
+use chatroom_sim::plan::{Change, Connects, DiskFault, Plan, PlanError, fault};
 use chatroom_sim::random::Choice;
-use chatroom_sim::subject::{self, Subject, judge};
+use chatroom_sim::subject::{self, Subject, judge, sweep_seed};
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 
 thread_local! {
     /// Every message that a server has handled, with its local time.
@@ -60,11 +61,14 @@ impl Protocol for Relay {
 struct Relays {
     hosts: u16,
     verb: &'static str,
+    /// Edits each generated plan.
+    filter: fn(&mut Plan),
 }
 
 const RELAYS: Relays = Relays {
     hosts: 3,
     verb: "ask",
+    filter: |_| {},
 };
 
 impl World for Relays {
@@ -97,11 +101,17 @@ impl Subject for Relays {
     type Judge = ();
 
     fn plan(&self, seed: u64, profile: Profile) -> Plan {
-        generate_for(self.hosts, seed, profile, |_, _, _| *self)
+        let mut plan = generate_for(self.hosts, seed, profile, |_, _, _| *self);
+        (self.filter)(&mut plan);
+        plan
     }
 
     fn prepare(&self, _: &Plan) -> Result<(Self, ()), PlanError> {
         Ok((*self, ()))
+    }
+
+    fn checks_trial_runs(&self) -> bool {
+        true
     }
 }
 
@@ -132,12 +142,139 @@ fn a_saved_plan_repeats_its_trial_run() {
         HANDLED.take();
         let plan = RELAYS.completed(draft.seed, Profile::Chaos);
         let trial = HANDLED.take();
-        assert!(plan.notes.is_empty() && !trial.is_empty());
+        assert!(!plan.notes.contains_key("trial-run") && !trial.is_empty());
         let saved = Plan::parse(plan.to_string().as_bytes()).unwrap();
         let hash = judge(&RELAYS, &saved).unwrap().hash;
         assert!(HANDLED.take().starts_with(&trial), "seed {}", plan.seed);
         assert_eq!(judge(&RELAYS, &draft).unwrap().hash, hash);
     }
+}
+
+#[test]
+fn a_sweep_simulates_a_seed_once() {
+    for draft in RELAYS.drafts() {
+        let plan = RELAYS.completed(draft.seed, Profile::Chaos);
+        HANDLED.take();
+        let replayed = judge(&RELAYS, &plan).unwrap().verdict;
+        let handled = HANDLED.take();
+        let swept = sweep_seed(&RELAYS, draft.seed, Profile::Chaos);
+        assert_eq!(HANDLED.take(), handled, "seed {}", draft.seed);
+        assert_eq!(swept.sometimes, replayed.sometimes);
+    }
+}
+
+/// Removes each crash of one host while another is down.
+fn keep_one_down(plan: &mut Plan) {
+    let mut down = None;
+    plan.events.retain(|event| {
+        if let Change::Start(host) = event.change {
+            down.take_if(|down| *down == host);
+        }
+        !matches!(event.change, Change::Kill(host, _) if *down.get_or_insert(host) != host)
+    });
+}
+
+#[test]
+fn a_subject_filters_the_faults_of_the_trial_run_too_and_the_sweep_counts_that() {
+    let filter = keep_one_down;
+    let relays = Relays { filter, ..RELAYS };
+    let mut weakened = 0;
+    for seed in 0..30 {
+        let plan = relays.completed(seed, Profile::Crash);
+        let mut filtered = plan.clone();
+        filter(&mut filtered);
+        assert_eq!(filtered, plan, "seed {seed}");
+        let verdict = sweep_seed(&relays, seed, Profile::Crash);
+        assert_eq!(
+            verdict.events,
+            judge(&relays, &plan).unwrap().verdict.events
+        );
+        weakened += verdict.sometimes.activity.weakened;
+    }
+    assert!(weakened > 0);
+}
+
+#[test]
+fn a_subject_that_only_adds_changes_keeps_its_trial_run() {
+    let filter = |plan: &mut Plan| plan.push(Instant::from_micros(7), Change::Heal);
+    let relays = Relays { filter, ..RELAYS };
+    for draft in relays.drafts() {
+        let plan = relays.completed(draft.seed, Profile::Chaos);
+        assert!(plan.events.len() > draft.events.len());
+        let verdict = sweep_seed(&relays, draft.seed, Profile::Chaos);
+        assert_eq!(verdict.sometimes.activity.weakened, 0);
+    }
+}
+
+/// A subject as users wrote them before there were trial runs and the engine's notes.
+struct Strict;
+
+impl Subject for Strict {
+    type World = Relays;
+    type Judge = ();
+
+    fn plan(&self, _: u64, _: Profile) -> Plan {
+        panic!("this subject only judges given plans")
+    }
+
+    fn prepare(&self, plan: &Plan) -> Result<(Relays, ()), PlanError> {
+        match plan.notes.keys().next() {
+            Some(key) => fault(0, format!("unknown note {key}")),
+            None => Ok((RELAYS, ())),
+        }
+    }
+}
+
+#[test]
+fn a_subject_needs_no_generator_and_may_refuse_unknown_notes() {
+    for draft in RELAYS.drafts() {
+        assert_eq!(judge(&Strict, &draft).unwrap().verdict.violation, None);
+    }
+}
+
+#[test]
+fn the_subject_also_has_the_last_word_on_the_notes() {
+    let filter = |plan: &mut Plan| {
+        let requests = count(plan, |change| matches!(change, Change::Say(..)));
+        plan.notes.insert("requests".into(), requests.to_string());
+    };
+    let relays = Relays { filter, ..RELAYS };
+    for draft in relays.drafts() {
+        let plan = relays.completed(draft.seed, Profile::Chaos);
+        let mut filtered = plan.clone();
+        filter(&mut filtered);
+        assert_eq!(filtered.notes, plan.notes);
+    }
+}
+
+#[test]
+fn some_plans_keep_a_bare_majority_connected_and_exchange_its_members() {
+    let relays = Relays { hosts: 5, ..RELAYS };
+    let mut most_majorities = 0;
+    for draft in relays.drafts() {
+        let plan = relays.completed(draft.seed, Profile::Chaos);
+        let mut refused = BTreeSet::new();
+        let mut majorities = BTreeSet::new();
+        for moment in plan.events.chunk_by(|one, next| one.at == next.at) {
+            for event in moment {
+                if let Change::Connects(link, connects) = event.change {
+                    let pair = BTreeSet::from([link.from, link.to]);
+                    refused.remove(&pair);
+                    refused.extend((connects != Connects::Work).then_some(pair));
+                }
+            }
+            let is_member =
+                |host: &Host| refused.iter().filter(|pair| pair.contains(host)).count() == 2;
+            let members: Vec<_> = (0..5).map(Host).filter(is_member).collect();
+            assert!(
+                refused.is_empty() || (refused.len(), members.len()) == (6, 3),
+                "{plan}"
+            );
+            majorities.insert(members);
+        }
+        most_majorities = most_majorities.max(majorities.len());
+    }
+    assert!(most_majorities >= 5, "{most_majorities}");
 }
 
 #[test]
@@ -256,7 +393,11 @@ fn small_clusters_and_odd_requests_give_plans_that_can_be_saved() {
     let long = "ask ".repeat(1_000).leak();
     for (seed, verb) in (0..24).zip(["ask\nask", "\0\u{ff}\r\\\"", long].into_iter().cycle()) {
         let hosts = 1 + seed as u16 % 2;
-        let relays = Relays { hosts, verb };
+        let relays = Relays {
+            hosts,
+            verb,
+            ..RELAYS
+        };
         let plan = relays.completed(seed, Profile::Chaos);
         assert_eq!(Plan::parse(plan.to_string().as_bytes()), Ok(plan));
     }

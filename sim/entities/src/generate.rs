@@ -55,7 +55,7 @@ pub(crate) fn dense_faults(seed: u64, profile: Profile) -> Plan {
         event.change.client().is_none() && !corrupts
     });
     // These clients react to replies by themselves, so there is no trial run.
-    plan.notes.clear();
+    plan.notes.remove("trial-run");
     plan.phases.end = END;
     plan
 }

@@ -78,6 +78,10 @@ impl<S: Subject, const INJECTED_BUG: u8> Subject for Driven<S, INJECTED_BUG> {
         Ok((Processes(world), MachineObserver::new(checker)))
     }
 
+    fn checks_trial_runs(&self) -> bool {
+        self.0.checks_trial_runs()
+    }
+
     fn options(&self) -> String {
         format!("{} --driver real", self.0.options())
     }

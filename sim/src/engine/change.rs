@@ -8,6 +8,9 @@ use crate::plan::{Change, Connects, Direction};
 impl Run<'_> {
     /// Applies a change. A change that is impossible at this moment does nothing.
     pub(super) fn change(&mut self, change: &Change) -> Flow {
+        if self.exceeds_outages(change) {
+            return Ok(());
+        }
         self.reporter
             .report(self.now, &self.machines, &Event::Change { change })?;
         if let Some(flood) = &mut self.flood {
@@ -62,7 +65,11 @@ impl Run<'_> {
                 Ok(())
             }
             Change::Damage(direction, permille) => {
-                self.set_direction(*direction, |state| state.damage = *permille);
+                match (change.message_fault(), &mut self.message_faults) {
+                    (Some((_, fault)), Some(faults)) => faults.add(*direction, fault),
+                    (Some(_), None) => {}
+                    (None, _) => self.set_direction(*direction, |state| state.damage = *permille),
+                }
                 Ok(())
             }
             Change::Buffer(direction, bytes) => {
@@ -194,6 +201,9 @@ impl Run<'_> {
             direction.lag = 0;
             direction.damage = 0;
             direction.buffer = 0;
+        }
+        if let Some(faults) = &mut self.message_faults {
+            faults.heal();
         }
         self.unblock(None, true);
         self.set_buffers();

@@ -331,8 +331,18 @@ impl Run<'_> {
             return;
         };
         if let Some(mut using) = disk.in_use.take()
-            && let Some(batch) = using.batch
+            && let Some(mut batch) = using.batch
         {
+            // A real batch ends between two records once it is large, which a simulated one never is.
+            let choice = Choice::seed(self.plan.seed)
+                .on("split")
+                .at(host as u64)
+                .at(disk.commits.into());
+            if how != Ending::Done && choice.below(1000) < self.plan.split_batches() {
+                batch.truncate(|volume, count| {
+                    choice.at(volume.0.into()).between(0, count as u64) as usize
+                });
+            }
             let mut commit = || {
                 // Nobody is left to be told the result.
                 let _ = using.store.commit(&batch);

@@ -46,6 +46,8 @@ pub(super) struct HostState {
     pub(super) accept_failed: bool,
     /// Whether a shutdown was requested while it was paused.
     pub(super) stop: bool,
+    /// Whether this incarnation was asked to shut down.
+    pub(super) is_stopping: bool,
     /// The connections of the machine's handles, by each handle's index (its slot).
     pub(super) slots: Vec<Option<Slot>>,
     pub(super) listeners: Vec<ListenerState>,
@@ -77,6 +79,7 @@ impl HostState {
             silent: false,
             accept_failed: false,
             stop: false,
+            is_stopping: false,
             slots: Vec::new(),
             listeners: Vec::new(),
             clock: Clock::new(0),
@@ -162,6 +165,7 @@ impl Run<'_> {
         state.paused = false;
         state.silent = false;
         state.stop = false;
+        state.is_stopping = false;
         state.known_servers = self.plan.hosts;
         state.accept_failed = false;
         state.inputs_until_check = 0;
@@ -567,6 +571,7 @@ impl Run<'_> {
         if !state.up {
             return Ok(());
         }
+        state.is_stopping = true;
         state.stop = state.paused;
         if state.paused {
             return Ok(());

@@ -11,6 +11,8 @@ pub(crate) mod erased;
 pub(crate) mod flood;
 mod host;
 mod invariants;
+mod messages;
+mod outages;
 pub(crate) mod panics;
 mod queue;
 mod recall;
@@ -35,6 +37,7 @@ use chatroom_storage::Disk;
 use erased::{AnyMachine, AnyObserver, AnyWorld, Shared};
 use flood::{FLOOD, FloodDetector};
 use host::HostState;
+use messages::MessageFaults;
 use queue::{At, Kind, Queue};
 use recall::Recall;
 use reporter::EventReporter;
@@ -152,6 +155,22 @@ pub struct Outcome<O> {
     pub(crate) exemptions: Sometimes,
 }
 
+impl<O> Outcome<O> {
+    /// Replaces the observer by a part of it, if it has that part.
+    pub(crate) fn try_map<P>(self, part: impl FnOnce(O) -> Option<P>) -> Option<Outcome<P>> {
+        Some(Outcome {
+            violation: self.violation,
+            hash: self.hash,
+            steps: self.steps,
+            events: self.events,
+            ended: self.ended,
+            observer: part(self.observer)?,
+            activity: self.activity,
+            exemptions: self.exemptions,
+        })
+    }
+}
+
 /// One run of one plan.
 ///
 /// The engine itself checks the contract between a machine and its driver, using [`Checked`] in its
@@ -248,7 +267,8 @@ impl<'a, O: 'a> Engine<'a, O> {
     }
 
     /// Immediately applies a change that is not in the plan. Use this for clients that react to
-    /// what they receive. The caller must keep the run deterministic.
+    /// what they receive. The caller must keep the run deterministic. A fault of a single message
+    /// takes effect only if the plan has one too.
     ///
     /// # Panics
     /// If the change is out of bounds.
@@ -353,6 +373,7 @@ struct Run<'a> {
     directions: Vec<DirectionState>,
     reporter: EventReporter<'a>,
     recall: Recall,
+    message_faults: Option<MessageFaults>,
     faults: FaultTally,
     events: u64,
     /// The host whose machine was called last, and the call, to which a panic is attributed.
@@ -400,6 +421,7 @@ impl<'a> Run<'a> {
             directions: vec![DirectionState::new(); count * count],
             reporter: EventReporter::new(observer),
             recall: Recall::new(plan),
+            message_faults: MessageFaults::of(plan),
             faults: FaultTally::default(),
             events: 0,
             last_call: (0, "handle_start"),

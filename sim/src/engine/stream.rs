@@ -219,18 +219,32 @@ impl Run<'_> {
             for fault in [&mut self.damage, &mut self.rollback] {
                 fault.read(host, serial, 1 - side, pipe.read + count as u64);
             }
-            let bytes = pipe.front(count);
-            let event = Event::Received {
-                who,
-                conn,
-                link: serial,
-                offset: pipe.read,
-                bytes,
+            let mut bytes = pipe.front(count);
+            let mut report = |offset, bytes: &[u8]| {
+                let event = Event::Received {
+                    who,
+                    conn,
+                    link: serial,
+                    offset,
+                    bytes,
+                };
+                self.reporter.report(self.now, &self.machines, &event)
             };
-            self.reporter.report(self.now, &self.machines, &event)?;
+            let mut filtered = Vec::new();
+            if let Some(faults) = &mut self.message_faults
+                && let Some(from) = self.links[link].host(1 - side)
+            {
+                for (offset, chunk) in faults.filter(serial, from, who.host, bytes) {
+                    report(offset, &chunk)?;
+                    filtered.extend(chunk);
+                }
+                bytes = &filtered;
+            } else {
+                report(pipe.read, bytes)?;
+            }
             self.last_call = (who.host.0, "handle_bytes");
             let now = self.hosts[host].clock.local(self.now);
-            if let Some(machine) = self.machines[host].as_mut() {
+            if let Some(machine) = self.machines[host].as_mut().filter(|_| !bytes.is_empty()) {
                 // An error is a breach, which the drain reports.
                 let _ = machine.handle_bytes(now, conn, bytes);
             }

@@ -82,6 +82,16 @@ pub(super) fn rows(recorder: &Recorder, violation: &Violation) -> Vec<Row> {
                 text: reader.describe(index),
             });
         }
+        // The change that kills a host comes just before its end.
+        let unsynced = index
+            .checked_sub(1)
+            .and_then(|change| recorder.unsynced.get(&change));
+        rows.extend(unsynced.into_iter().flatten().map(|text| Row {
+            at: record.at,
+            class: Class::Cause,
+            actor: actor(record),
+            text: format!("dies before it has synced {text}"),
+        }));
     }
     rows.extend(recorder.narration.iter().map(|(at, actor, text)| Row {
         at: *at,
@@ -163,6 +173,10 @@ impl Reader<'_> {
                 let is_from_server = matches!(record.peer, Some(Lane::Host(_)));
                 (Class::Cause, is_cause && has_message && is_from_server)
             }
+            (_, "sent") => (
+                Class::Cause,
+                has_message && self.recorder.lost.contains(&index),
+            ),
             (_, "storing") => {
                 let mut marked = self.marked.iter().map(|at| &self.recorder.records[*at]);
                 let is_beside_mark = marked.any(|mark| {
@@ -170,7 +184,7 @@ impl Reader<'_> {
                 });
                 let is_lost = self
                     .end_of_write(index)
-                    .is_some_and(|end| end.kind != "stored");
+                    .is_some_and(|end| matches!(end.kind, "crashed" | "failed"));
                 (Class::Cause, is_beside_mark || is_lost)
             }
             (_, "stored") => (Class::Cause, is_cause),
@@ -263,6 +277,9 @@ impl Reader<'_> {
             (_, "received") if self.fragments.contains(&index) => {
                 format!("from {peer}, a read that splits a line: {}", record.text)
             }
+            (_, "sent") if self.recorder.lost.contains(&index) => {
+                format!("to {peer}, lost: {text}")
+            }
             (_, "sent") => format!("to {peer}: {text}"),
             (_, "received") => {
                 let sent = record.from.last().and_then(|step| position(records, *step));
@@ -278,7 +295,7 @@ impl Reader<'_> {
                     format!("storing {text} (synced at {})", end.at)
                 }
                 Some(_) => {
-                    format!("storing {text} (never synced: this and later records may be lost)")
+                    format!("storing {text} (the server exits before the sync)")
                 }
                 None => format!("storing {text}"),
             },

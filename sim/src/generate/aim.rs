@@ -6,11 +6,15 @@ use super::MS;
 use crate::names::{Host, Peer};
 use crate::random::Choice;
 use crate::wire::{self, Describe};
+use chatroom_machine::VolumeId;
 use std::collections::BTreeMap;
 use std::fmt::Display;
+use std::io::Write;
 
 /// How long a kind must have been absent to be a cue. This is above a typical heartbeat interval.
 const QUIET: u64 = 200 * MS;
+/// How many writes are cues: enough for a promise, a synchronisation and the first proposals.
+const WRITES: u64 = 4;
 /// How many bytes at the start of a line can determine its kind.
 const PREFIX: usize = 48;
 /// The first words of the core's events about links.
@@ -23,20 +27,25 @@ pub(super) struct Cue {
     pub(super) receiver: Option<Host>,
     /// A hash of its kind.
     pub(super) kind: u64,
+    /// Whether the sender has begun to write to its disk.
+    pub(super) is_write: bool,
 }
 
-#[derive(Default)]
 pub(super) struct Cues {
     /// By sender and link.
     streams: BTreeMap<(Host, u64), Stream>,
     last_seen: LastSeen,
+    /// How many writes each host has begun in each volume.
+    writes: BTreeMap<(Host, VolumeId), u64>,
     /// Whether the protocol describes its messages, once the first one has shown that.
     are_described: Option<bool>,
 }
 
-/// When each host last produced each kind of line or event.
-#[derive(Default)]
-struct LastSeen(BTreeMap<(Host, u64), u64>);
+struct LastSeen {
+    /// When each host last produced each kind of line or event.
+    times: BTreeMap<(Host, u64), u64>,
+    quiet: u64,
+}
 
 impl LastSeen {
     fn cue(&mut self, sender: Host, receiver: Option<Host>, text: &[u8], now: u64) -> Option<Cue> {
@@ -44,12 +53,13 @@ impl LastSeen {
     }
 
     fn cue_of(&mut self, sender: Host, receiver: Option<Host>, kind: u64, now: u64) -> Option<Cue> {
-        let last = self.0.insert((sender, kind), now);
-        let is_new = last.is_none_or(|last| now - last >= QUIET);
+        let last = self.times.insert((sender, kind), now);
+        let is_new = last.is_none_or(|last| now - last >= self.quiet);
         is_new.then_some(Cue {
             sender,
             receiver,
             kind,
+            is_write: false,
         })
     }
 }
@@ -62,6 +72,19 @@ struct Stream {
 }
 
 impl Cues {
+    /// `scale` is the factor for the protocol's timeouts.
+    pub(super) fn new(scale: u64) -> Self {
+        Self {
+            streams: BTreeMap::new(),
+            last_seen: LastSeen {
+                times: BTreeMap::new(),
+                quiet: QUIET * scale,
+            },
+            writes: BTreeMap::new(),
+            are_described: None,
+        }
+    }
+
     pub(super) fn opened(&mut self, host: Host, link: u64, peer: Peer) {
         let receiver = match peer {
             Peer::Host(incarnation) => Some(incarnation.host),
@@ -76,24 +99,48 @@ impl Cues {
     }
 
     pub(super) fn emitted(&mut self, host: Host, event: &dyn Display, now: u64) -> Option<Cue> {
-        self.last_seen
-            .cue(host, None, event.to_string().as_bytes(), now)
+        let mut prefix = [0; PREFIX];
+        // Formatting ends with an error once the prefix is full.
+        let _ = write!(&mut prefix[..], "{event}");
+        self.last_seen.cue(host, None, &prefix, now)
     }
 
-    /// Returns the first cue among the messages or lines that these bytes complete.
+    /// Makes every kind a cue again.
+    pub(super) fn forget(&mut self) {
+        self.last_seen.times.clear();
+        self.writes.clear();
+    }
+
+    /// Returns a cue for each of a host's first writes since [`forget`](Self::forget). Records may
+    /// be binary, so their kind is their place in that sequence.
+    pub(super) fn storing(&mut self, sender: Host, volume: VolumeId) -> Option<Cue> {
+        let count = self.writes.entry((sender, volume)).or_default();
+        *count += 1;
+        (*count <= WRITES).then(|| Cue {
+            sender,
+            receiver: None,
+            kind: Choice::seed(volume.0.into()).at(*count).bits(),
+            is_write: true,
+        })
+    }
+
+    /// Returns the cues among the messages or lines that these bytes complete.
     pub(super) fn sent(
         &mut self,
         (sender, link): (Host, u64),
         bytes: &[u8],
         now: u64,
         describe: Describe<'_>,
-    ) -> Option<Cue> {
-        let Stream {
+    ) -> Vec<Cue> {
+        let mut cues = Vec::new();
+        let Some(Stream {
             receiver,
             prefix,
             messages,
-        } = self.streams.get_mut(&(sender, link))?;
-        let mut cue = None;
+        }) = self.streams.get_mut(&(sender, link))
+        else {
+            return cues;
+        };
         if receiver.is_some() && self.are_described != Some(false) {
             messages.push(bytes, |message| {
                 if message.is_upkeep() {
@@ -104,10 +151,10 @@ impl Cues {
                     .map(|text| kind_of_description(&text));
                 self.are_described.get_or_insert(kind.is_some());
                 let new = kind.and_then(|kind| self.last_seen.cue_of(sender, *receiver, kind, now));
-                cue = cue.take().or(new);
+                cues.extend(new);
             });
             if self.are_described == Some(true) {
-                return cue;
+                return cues;
             }
         }
         for piece in bytes.split_inclusive(|&byte| byte == b'\n') {
@@ -115,10 +162,10 @@ impl Cues {
             if !piece.ends_with(b"\n") {
                 break;
             }
-            cue = cue.or(self.last_seen.cue(sender, *receiver, prefix, now));
+            cues.extend(self.last_seen.cue(sender, *receiver, prefix, now));
             prefix.clear();
         }
-        cue
+        cues
     }
 }
 
@@ -164,7 +211,7 @@ fn a_described_message_is_a_cue_if_its_variant_is_new() {
         let name = ["Append", "Vote"][usize::from(body[0])];
         Some(format!("Message {{ term: {}, body: {name} }}", body[1]))
     };
-    let mut cues = Cues::default();
+    let mut cues = Cues::new(1);
     let host = Host(0);
     cues.opened(
         host,
@@ -177,6 +224,6 @@ fn a_described_message_is_a_cue_if_its_variant_is_new() {
         b"toy 0 \n3-\0\n\n",
         b"toy 0 \x01\x02\n",
     ];
-    let are_cues = sent.map(|bytes| cues.sent((host, 0), bytes, 0, &describe).is_some());
+    let are_cues = sent.map(|bytes| !cues.sent((host, 0), bytes, 0, &describe).is_empty());
     assert_eq!(are_cues, [false, true, false, true]);
 }

@@ -1,75 +1,118 @@
-//! Stores the input for a trial run in a note of the plan. This is necessary because the generator
-//! knows the workload but not the servers, while the subject has the servers but sees only the
-//! plan.
+//! Connects the generator, which knows the workload, with the trial run, which has the servers.
+//!
+//! Between the two is [`Subject::plan`], a user's code, which takes only a seed and returns only a
+//! plan. So the generator leaves its draft in a thread-local slot. Through the same slot it gets the
+//! changes of a trial run, which then pass through the user's code like its own.
 
+use super::Profile;
 use super::faults::Kind;
-use crate::plan::{MAX_NOTE, MAX_NOTES, Plan};
+use super::majority::Majority;
+use crate::plan::{Plan, ScheduledChange};
 use crate::random::Choice;
+use crate::subject::Subject;
+use std::cell::RefCell;
 
-/// The note's words are the plan's fingerprint, the kinds, and one for each request.
+/// Marks a plan that awaits a trial run. Its value is the profile.
 pub(super) const NOTE: &str = "trial-run";
 
-/// What a trial run may add to a plan.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The input of a trial run.
+#[derive(Debug)]
 pub(super) struct Draft {
-    pub(super) kinds: Vec<Kind>,
+    /// The generator's root choice, which tells its plans apart.
+    pub(super) choice: Choice,
+    /// The plan before the subject saw it.
+    pub(super) plan: Plan,
+    pub(super) tactic: Tactic,
+    /// Whether messages may be lost, duplicated and delayed.
+    pub(super) has_message_faults: bool,
+    /// The factor by which the period of faults is stretched.
+    pub(super) scale: u64,
     /// Requests, each with the number of the client that may send it.
     pub(super) requests: Vec<(u8, Vec<u8>)>,
 }
 
+/// Which faults a trial run aims at state changes.
+#[derive(Clone, Debug)]
+pub(super) enum Tactic {
+    /// Single faults of these kinds, of which there may be none.
+    Strikes(Vec<Kind>),
+    Majority(Majority),
+}
+
+enum Slot {
+    /// Nobody waits for the generator.
+    Closed,
+    /// A subject may generate several plans, and choose one.
+    Drafting(Vec<Draft>),
+    /// The generator adds these changes to the plan of this choice and number of hosts.
+    Adding((Choice, u16), Vec<ScheduledChange>),
+}
+
+thread_local! {
+    static SLOT: RefCell<Slot> = const { RefCell::new(Slot::Closed) };
+}
+
+/// Restores the slot, even if the subject panics or makes a trial run of its own.
+struct Restore(Slot);
+
+impl Drop for Restore {
+    fn drop(&mut self) {
+        SLOT.with_borrow_mut(|slot| std::mem::swap(slot, &mut self.0));
+    }
+}
+
+/// Returns the subject's plan of a seed, and the generator's draft if it has made one.
+pub(super) fn capture(
+    subject: &impl Subject,
+    seed: u64,
+    profile: Profile,
+) -> (Plan, Option<Draft>) {
+    let _restore = Restore(SLOT.replace(Slot::Drafting(Vec::new())));
+    let plan = subject.plan(seed, profile);
+    match SLOT.replace(Slot::Closed) {
+        Slot::Drafting(drafts) => {
+            // It may also have given the plan another seed.
+            let is_only = drafts.len() == 1;
+            let draft = drafts
+                .into_iter()
+                .rfind(|draft| is_only || draft.plan.seed == plan.seed);
+            (plan, draft)
+        }
+        Slot::Closed | Slot::Adding(..) => (plan, None),
+    }
+}
+
 impl Draft {
-    /// Writes the note, with as many requests as fit.
-    pub(super) fn attach(&self, plan: &mut Plan) {
-        let mut note = fingerprint(plan);
-        push_word(&mut note, self.kinds.iter().map(|&kind| kind as u8));
-        for (number, bytes) in &self.requests {
-            if !bytes.is_empty() && NOTE.len() + note.len() + 2 * bytes.len() + 4 <= MAX_NOTE {
-                push_word(&mut note, [*number].iter().chain(bytes).copied());
-            }
-        }
-        if plan.notes.len() < MAX_NOTES {
-            plan.notes.insert(NOTE.to_owned(), note);
-        }
-    }
-
-    /// Removes the note. Returns `None` if the plan was edited: whoever took faults out of it, or
-    /// rewrote its requests, does not want more of the original ones.
-    pub(super) fn take(plan: &mut Plan) -> Option<Self> {
-        let note = plan.notes.remove(NOTE)?;
-        let mut words = note.split(' ');
-        if words.next()? != fingerprint(plan) {
-            return None;
-        }
-        let kind = |index: u8| Kind::ALL.get(usize::from(index)).copied();
-        let request = |word| {
-            let bytes = parse_word(word)?;
-            let (number, request) = bytes.split_first()?;
-            Some((*number, request.to_vec()))
-        };
-        let kinds = parse_word(words.next()?)?.into_iter().map(kind);
-        Some(Self {
-            kinds: kinds.collect::<Option<_>>()?,
-            requests: words.map(request).collect::<Option<_>>()?,
-        })
+    /// Returns what the subject makes of this draft's plan if the generator includes `added`.
+    pub(super) fn submit(
+        &self,
+        subject: &impl Subject,
+        (seed, profile): (u64, Profile),
+        added: Vec<ScheduledChange>,
+    ) -> Plan {
+        let key = (self.choice, self.plan.hosts);
+        let _restore = Restore(SLOT.replace(Slot::Adding(key, added)));
+        subject.plan(seed, profile)
     }
 }
 
-fn fingerprint(plan: &Plan) -> String {
-    let mut hash = Choice::seed(plan.phases.heal.as_micros()).at(plan.hosts.into());
-    for event in &plan.events {
-        hash = hash.at(event.at.as_micros()).on(&event.change.to_string());
-    }
-    hash.bits().to_string()
+/// Hands a draft to the trial run, if one waits for it.
+pub(super) fn offer(draft: impl FnOnce() -> Draft) {
+    SLOT.with_borrow_mut(|slot| {
+        if let Slot::Drafting(drafts) = slot {
+            drafts.push(draft());
+        }
+    });
 }
 
-fn push_word(note: &mut String, bytes: impl Iterator<Item = u8>) {
-    note.push_str(" x");
-    let digits = bytes.flat_map(|byte| [byte >> 4, byte & 15]);
-    note.extend(digits.filter_map(|digit| char::from_digit(digit.into(), 16)));
-}
-
-fn parse_word(word: &str) -> Option<Vec<u8>> {
-    let digits = word.strip_prefix('x')?;
-    let byte = |at| u8::from_str_radix(digits.get(at..at + 2)?, 16).ok();
-    (0..digits.len()).step_by(2).map(byte).collect()
+/// Adds the changes that a trial run has submitted for the plan of `choice`, if there are any.
+pub(super) fn add_submitted(plan: &mut Plan, choice: Choice) {
+    SLOT.with_borrow(|slot| {
+        if let Slot::Adding(key, added) = slot
+            && *key == (choice, plan.hosts)
+        {
+            plan.events.extend_from_slice(added);
+            plan.events.sort_by_key(|event| event.at);
+        }
+    });
 }

@@ -3,13 +3,16 @@
 //! Evaluate any change to these probabilities with `tools/bench/detection.py`.
 
 use super::aim::{Cue, Cues};
-use super::draft::Draft;
+use super::draft::{Draft, Tactic};
+use super::exchanges::{Exchange, Exchanges};
 use super::faults::{Kind, any_host};
+use super::majority::Majority;
+use super::messages::message_fault;
 use super::traffic::Traffic;
 use super::{MS, WARM_UP};
 use crate::names::Host;
-use crate::observer::{Context, Ending, Event, Observer, Violation};
-use crate::plan::{Change, Plan};
+use crate::observer::{Context, DiskEvent, Ending, Event, Observer, Violation};
+use crate::plan::{Change, Plan, ScheduledChange};
 use crate::random::Choice;
 use crate::wire::Describe;
 use chatroom_machine::Machine;
@@ -29,8 +32,17 @@ enum Action {
 /// Watches the run, and decides on requests and faults. Times are in microseconds.
 pub(super) struct Nemesis<'a> {
     plan: &'a Plan,
-    kinds: Vec<Kind>,
-    traffic: Traffic,
+    /// The plan's changes without the subject's own, which it adds to the nemesis's too.
+    generated: &'a [ScheduledChange],
+    /// The kinds of single faults to aim at cues.
+    kinds: &'a [Kind],
+    exchanges: Option<Exchanges>,
+    /// Whether a server that crashes by itself may be started again.
+    may_restart: bool,
+    has_message_faults: bool,
+    /// The factor for all times that depend on the protocol's timeouts.
+    scale: u64,
+    traffic: Traffic<'a>,
     cues: Cues,
     describe: Describe<'a>,
     choice: Choice,
@@ -42,14 +54,27 @@ pub(super) struct Nemesis<'a> {
 }
 
 impl<'a> Nemesis<'a> {
-    pub(super) fn new(plan: &'a Plan, draft: Draft, describe: Describe<'a>) -> Self {
+    pub(super) fn new(plan: &'a Plan, draft: &'a Draft, describe: Describe<'a>) -> Self {
+        let choice = Choice::seed(plan.seed).on("nemesis");
+        let (kinds, majority) = match &draft.tactic {
+            Tactic::Strikes(kinds) => (&kinds[..], None),
+            Tactic::Majority(majority) => (&[][..], Some(majority)),
+        };
+        let exchanges = |majority: &Majority| {
+            Exchanges::new(majority.clone(), flight(plan), draft.scale, choice)
+        };
         let mut nemesis = Self {
             plan,
-            kinds: draft.kinds,
-            traffic: Traffic::new(draft.requests),
-            cues: Cues::default(),
+            generated: &draft.plan.events,
+            kinds,
+            exchanges: majority.map(exchanges),
+            may_restart: kinds.contains(&Kind::Crash) || majority.is_some_and(Majority::may_crash),
+            has_message_faults: draft.has_message_faults,
+            scale: draft.scale,
+            traffic: Traffic::new(&draft.requests),
+            cues: Cues::new(draft.scale),
             describe,
-            choice: Choice::seed(plan.seed).on("nemesis"),
+            choice,
             agenda: BTreeMap::new(),
             scheduled: 0,
             rests_until: WARM_UP,
@@ -69,7 +94,7 @@ impl<'a> Nemesis<'a> {
     fn schedule_change(&mut self, at: u64, change: Change) {
         self.schedule(at, Action::Change(change.clone()));
         if let Change::Start(host) = change {
-            let events = self.plan.events.iter();
+            let events = self.generated.iter();
             let mut events = events.skip_while(|event| event.change != change);
             let started = events.next().map(|event| event.at);
             for event in events.take_while(|event| Some(event.at) == started) {
@@ -105,9 +130,13 @@ impl<'a> Nemesis<'a> {
             Action::Change(change) => return Some(change),
             Action::Requests(host, count) => (host, count),
             Action::Tick => {
-                let interval = Traffic::interval(self.choice.on("interval"));
+                let interval = self.scale * Traffic::interval(self.choice.on("interval"));
                 let next = now + choice.on("next").between(1, 2 * interval);
                 self.schedule(next, Action::Tick);
+                let exchanges = self.exchanges.as_mut();
+                if let Some(exchange) = exchanges.and_then(|rounds| rounds.tick(now, choice)) {
+                    self.exchange(exchange, now, choice);
+                }
                 (any_host(self.plan.hosts, choice), 1)
             }
         };
@@ -118,6 +147,17 @@ impl<'a> Nemesis<'a> {
         let choice = self.choice.on("cue").at(step);
         if now >= WARM_UP && cue.receiver.is_some() && choice.on("asks").chance(500) {
             self.schedule(now + 1, Action::Requests(cue.sender, 1));
+        }
+        if let Some(receiver) = cue.receiver
+            && self.has_message_faults
+            && now >= WARM_UP
+            && choice.on("message").chance(250)
+        {
+            self.schedule_change(now + 1, message_fault(cue.sender, receiver, choice));
+        }
+        let exchanges = self.exchanges.as_mut();
+        if let Some(exchange) = exchanges.and_then(|rounds| rounds.react(cue, now, choice)) {
+            self.exchange(exchange, now, choice);
         }
         // Each run concentrates on a few kinds of lines, so that the other steps of the protocol
         // succeed, and the same step fails several times in a row.
@@ -132,16 +172,39 @@ impl<'a> Nemesis<'a> {
         }
     }
 
+    /// Sends several requests at once, which leave a leader with entries that no majority has.
+    fn burst(&mut self, host: Host, now: u64, at: u64, choice: Choice) {
+        if at + DRAIN * self.scale < self.plan.phases.heal.as_micros() {
+            let count = choice.on("burst").between(2, 32) as usize;
+            let at = at.saturating_sub(flight(self.plan) / 2).max(now + 1);
+            self.schedule(at, Action::Requests(host, count));
+        }
+    }
+
+    fn exchange(&mut self, exchange: Exchange, now: u64, choice: Choice) {
+        if exchange.end >= self.plan.phases.heal.as_micros() {
+            self.exchanges = None;
+            return;
+        }
+        if let Some((host, at)) = exchange.burst {
+            self.burst(host, now, at, choice);
+        }
+        for (at, change) in exchange.changes {
+            self.schedule_change(at, change);
+        }
+        self.cues.forget();
+    }
+
     /// Aims a fault at a cue. `style` draws its kind, victim and timing, and `choice` the details.
     fn strike(&mut self, cue: &Cue, now: u64, style: Choice, choice: Choice) {
-        let Some(&kind) = style.on("kind").pick(&self.kinds) else {
+        let Some(&kind) = style.on("kind").pick(self.kinds) else {
             return;
         };
         let receiver = cue.receiver.filter(|_| style.on("receiver").chance(400));
         let victim = receiver.unwrap_or(cue.sender);
         let fault = kind.draw(self.plan.hosts, victim, choice);
         // Before the line arrives, around its arrival, or a few messages later.
-        let flight = (self.plan.net.latency + self.plan.net.jitter).as_micros();
+        let flight = flight(self.plan);
         let longest_delay = [0, 0, flight, 4 * flight][style.on("timing").below(4) as usize];
         let mut begin = now + choice.on("delay").between(1, longest_delay);
         // The sender may forget what it has said, and the receiver fails once it has relied on it.
@@ -151,11 +214,11 @@ impl<'a> Nemesis<'a> {
         if bounces {
             begin = now + flight + 1;
         }
-        let end = begin + kind.length(choice);
+        let end = begin + self.scale * kind.length(choice);
         if end >= self.plan.phases.heal.as_micros() {
             return;
         }
-        self.rests_until = begin + choice.on("rest").below(150 * MS);
+        self.rests_until = begin + self.scale * choice.on("rest").below(150 * MS);
         if self.choice.on("rolling").chance(600) {
             self.repair_by(begin);
         }
@@ -165,16 +228,18 @@ impl<'a> Nemesis<'a> {
                 self.schedule_change(at, change);
             }
         }
-        // A burst leaves the victim with a long tail of entries that no majority has.
-        if begin + DRAIN < self.plan.phases.heal.as_micros() && style.on("bursts").chance(400) {
-            let count = choice.on("burst").between(2, 32) as usize;
-            let at = begin.saturating_sub(flight / 2).max(now + 1);
-            self.schedule(at, Action::Requests(victim, count));
+        if style.on("bursts").chance(400) {
+            self.burst(victim, now, begin, choice);
         }
         for (at, change) in fault.schedule(begin..end, choice) {
             self.schedule_change(at, change);
         }
     }
+}
+
+/// Returns the longest time that a message travels without faults.
+fn flight(plan: &Plan) -> u64 {
+    (plan.net.latency + plan.net.jitter).as_micros()
 }
 
 impl<M: Machine> Observer<M> for Nemesis<'_> {
@@ -183,16 +248,28 @@ impl<M: Machine> Observer<M> for Nemesis<'_> {
         context: &Context<'_, M>,
         event: &Event<'_, M::Event>,
     ) -> Result<(), Violation> {
+        if context.now >= self.plan.phases.heal {
+            return Ok(());
+        }
         let now = context.now.as_micros();
         if let Event::Sent {
             who, link, bytes, ..
         } = *event
         {
-            if let Some(cue) = self.cues.sent((who.host, link), bytes, now, self.describe) {
+            for cue in self.cues.sent((who.host, link), bytes, now, self.describe) {
                 self.react(&cue, now, context.step);
             }
         } else if let Event::Emitted { who, event, .. } = *event {
             if let Some(cue) = self.cues.emitted(who.host, event, now) {
+                self.react(&cue, now, context.step);
+            }
+        } else if let Event::Disk {
+            who,
+            event: DiskEvent::Storing { volume, .. },
+        } = *event
+        {
+            let cue = self.cues.storing(who.host, volume);
+            if let Some(cue) = cue.filter(|_| self.exchanges.is_some()) {
                 self.react(&cue, now, context.step);
             }
         } else if let Event::Opened {
@@ -213,7 +290,7 @@ impl<M: Machine> Observer<M> for Nemesis<'_> {
             who,
             how: Ending::Crashed,
         } = *event
-            && self.kinds.contains(&Kind::Crash)
+            && self.may_restart
         {
             // The workload has told the server to crash. It would miss the remaining rounds.
             let down = Kind::Crash.length(self.choice.on("restart").at(context.step));

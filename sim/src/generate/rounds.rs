@@ -1,7 +1,7 @@
 //! Schedules faults one after the other, with time for progress between them. Most consensus bugs
 //! need several leader changes in a row while writes are in flight.
 
-use super::draft::Draft;
+use super::draft::Tactic;
 use super::faults::{Kind, crash, links};
 use super::{Commands, MS, PlanBuilder, WARM_UP};
 use crate::names::Host;
@@ -13,18 +13,20 @@ use chatroom_machine::Duration;
 pub(super) const EXTRA_TIME: u64 = 5_000 * MS;
 /// The most requests that all steady clients of a plan send together.
 const MAX_REQUESTS: u64 = 600;
+/// The most bytes in those requests.
+const MAX_REQUEST_BYTES: usize = 32 << 10;
 
 impl<C: Commands> PlanBuilder<'_, C> {
     /// Adds the scheduled faults of a storm, and returns the kinds that a trial run may add.
-    pub(super) fn add_storm(&mut self) -> Vec<Kind> {
+    pub(super) fn add_storm(&mut self) -> Tactic {
         let choice = self.choice.on("rounds");
         let mut kinds = self.draw_kinds(choice.on("kinds"));
         self.add_delays(choice.on("delays"));
         self.add_rounds(&kinds, Kind::length, choice);
-        // A caller that filters out a kind of fault must find it in the plan.
+        // A subject that removes a kind of fault should find it here, and not only after the trial run.
         let events = &self.plan.events;
         kinds.retain(|kind| events.iter().any(|event| kind.begins_with(&event.change)));
-        kinds
+        Tactic::Strikes(kinds)
     }
 
     /// Adds faults that outlast the default suspicion timeout and an election.
@@ -35,15 +37,17 @@ impl<C: Commands> PlanBuilder<'_, C> {
         self.add_rounds(&kinds, length, self.choice.on("absences"));
     }
 
-    /// Readies the plan for a trial run that adds requests and these kinds of faults.
-    pub(super) fn attach_draft(&mut self, kinds: Vec<Kind>) {
+    /// Returns the requests for a trial run, each with the number of its client.
+    pub(super) fn steady_requests(&self) -> Vec<(u8, Vec<u8>)> {
         let clients = (0..self.commands.steady_clients()).cycle();
+        let mut room = MAX_REQUEST_BYTES;
         let request = |(index, number)| {
             let choice = self.choice.on("steady requests").at(index);
-            (number, self.commands.burst(number, choice, 1))
+            let request = self.commands.burst(number, choice, 1);
+            room = room.checked_sub(request.len())?;
+            (!request.is_empty()).then_some((number, request))
         };
-        let requests = (0..MAX_REQUESTS).zip(clients).map(request).collect();
-        Draft { kinds, requests }.attach(&mut self.plan);
+        (0..MAX_REQUESTS).zip(clients).filter_map(request).collect()
     }
 
     /// Crashes a host for good while the last requests are in flight. Later requests or its return

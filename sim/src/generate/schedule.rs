@@ -10,6 +10,9 @@ pub(super) enum Schedule {
     /// Rounds of faults, and further ones that are aimed at state changes. Elections are interrupted
     /// and logs diverge.
     Storm,
+    /// A bare majority whose members are exchanged just after state changes. Each decision then rests
+    /// on a single server's memory.
+    Majority,
     /// Rounds of long pauses and partitions, and nothing else. The others carry on, while a deposed
     /// leader keeps its stale state.
     Absences,
@@ -22,6 +25,7 @@ impl Schedule {
         match (profile, choice.on("has rounds").below(100)) {
             (Profile::Calm | Profile::Bytes, _) | (_, 70..) => Self::Scattered,
             (Profile::Chaos | Profile::Swarm, 55..) => Self::Absences,
+            _ if choice.on("bare").chance(450) => Self::Majority,
             _ => Self::Storm,
         }
     }
@@ -29,7 +33,7 @@ impl Schedule {
     /// Draws whether a rollback replaces this schedule. That is a second step, because it depends on
     /// the workload, which is set up for the families of the first.
     pub(super) fn yields_to_rollback(self, choice: Choice) -> bool {
-        self == Self::Storm && choice.on("rolls back").chance(80)
+        matches!(self, Self::Storm | Self::Majority) && choice.on("rolls back").chance(80)
     }
 
     /// Switches on the families that this schedule needs, as far as `profile` allows them.
@@ -40,6 +44,12 @@ impl Schedule {
                 families.crash |= choice.on("crashes").chance(700);
                 families.cut |= !families.crash || choice.on("partitions").chance(500);
             }
+            Self::Majority if profile == Profile::Swarm => {
+                Self::Storm.adjust(families, profile, choice);
+                families.crash |= choice.on("restarts").chance(500);
+                families.connects = true;
+                families.reset = true;
+            }
             Self::Absences => {
                 families.crash = false;
                 families.stop = false;
@@ -47,7 +57,7 @@ impl Schedule {
             }
             // The workload's own crashes could hide the rollback.
             Self::Rollback => families.crash = false,
-            Self::Storm | Self::Scattered => {}
+            Self::Storm | Self::Majority | Self::Scattered => {}
         }
     }
 }

@@ -13,9 +13,9 @@ const WINDOW: usize = 2;
 /// time doubles with each of the next three.
 const PATIENCE: u64 = 200 * MS;
 
-pub(super) struct Traffic {
+pub(super) struct Traffic<'a> {
     /// The unsent requests, by client number.
-    requests: BTreeMap<u8, VecDeque<Vec<u8>>>,
+    requests: BTreeMap<u8, VecDeque<&'a [u8]>>,
     connections: BTreeMap<Client, Connection>,
 }
 
@@ -27,11 +27,11 @@ struct Connection {
     is_within_line: bool,
 }
 
-impl Traffic {
-    pub(super) fn new(all: Vec<(u8, Vec<u8>)>) -> Self {
+impl<'a> Traffic<'a> {
+    pub(super) fn new(all: &'a [(u8, Vec<u8>)]) -> Self {
         let mut requests = BTreeMap::<_, VecDeque<_>>::new();
         for (number, request) in all {
-            requests.entry(number).or_default().push_back(request);
+            requests.entry(*number).or_default().push_back(&request[..]);
         }
         Self {
             requests,
@@ -92,7 +92,7 @@ impl Traffic {
         } else {
             1
         };
-        let request = requests.drain(..count).flatten().collect();
+        let request = requests.drain(..count).flatten().copied().collect();
         connection.unanswered += count;
         connection.last_request = now;
         Some(Change::Say(client, request))

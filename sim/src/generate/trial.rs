@@ -1,59 +1,175 @@
 //! The trial run, which completes a plan with requests and faults that react to the servers.
 //!
-//! No checker observes the trial run, since checkers may read the whole plan in advance. The
-//! checked run repeats the trial run exactly, because each added change is applied at the point
-//! where the engine would schedule it if it were already in the plan.
+//! The completed plan repeats the trial run exactly, because each added change is applied at the
+//! point where the engine would schedule it if it were already in the plan. So if a checker has
+//! watched the trial run and found nothing, the plan need not run again.
 
 use super::draft::{self, Draft};
 use super::nemesis::Nemesis;
-use super::power_cuts;
-use crate::engine::{Engine, World};
+use super::{Profile, power_cuts};
+use crate::engine::{Engine, Outcome, World, panics};
+use crate::observer::Observer;
 use crate::plan::{Plan, ScheduledChange};
-use crate::subject::Subject;
+use crate::subject::{Subject, prepare};
 use chatroom_machine::Instant;
 
-/// Returns the completed plan, or `None` if `plan` is complete.
-pub(crate) fn complete(subject: &impl Subject, plan: &Plan) -> Option<Plan> {
-    let notes = [draft::NOTE, power_cuts::NOTE];
-    let is_incomplete = notes.iter().any(|note| plan.notes.contains_key(*note));
-    let mut plan = is_incomplete.then(|| plan.clone())?;
-    let draft = Draft::take(&mut plan);
-    power_cuts::restore(&mut plan);
-    // The checked run reports an invalid plan.
-    if let Some(draft) = draft
-        && plan.check().is_ok()
-        && let Ok((world, _)) = subject.prepare(&plan)
-    {
-        let describe = |message: &[u8]| world.describe(message);
-        let nemesis = Nemesis::new(&plan, draft, &describe);
-        let added = run(Engine::new(&world, &plan, nemesis));
-        plan.events.extend(added);
-        plan.events.sort_by_key(|event| event.at);
-    }
-    Some(plan)
+/// The plan of a seed, ready to be checked.
+pub(crate) struct Completed<J> {
+    pub(crate) plan: Plan,
+    /// Whether the subject's edits have cost the plan its trial run, or some of its faults.
+    pub(crate) is_weakened: bool,
+    /// The checked run of `plan`, if the trial run was one.
+    pub(crate) outcome: Option<Outcome<J>>,
 }
 
-/// Runs until the heal, and returns the changes that the nemesis has made.
-fn run<'a>(engine: Engine<'a, Nemesis<'a>>) -> Vec<ScheduledChange> {
-    let mut engine = engine
+impl<J> Completed<J> {
+    const fn unchecked(plan: Plan, is_weakened: bool) -> Self {
+        Self {
+            plan,
+            is_weakened,
+            outcome: None,
+        }
+    }
+}
+
+/// Returns the plan of a seed, with the changes of its trial run. If `is_checked`, a checker watches
+/// that run.
+pub(crate) fn complete_seed<S: Subject>(
+    subject: &S,
+    seed: u64,
+    profile: Profile,
+    is_checked: bool,
+) -> Completed<S::Judge> {
+    let (plan, draft) = draft::capture(subject, seed, profile);
+    let completed = complete(subject, (seed, profile), plan, draft.as_ref(), is_checked);
+    match &completed.outcome {
+        // A checker that stops the run also stops the nemesis. It may even be wrong, since it was
+        // prepared for fewer faults.
+        Some(run) if run.violation.is_some() => complete_seed(subject, seed, profile, false),
+        Some(_) | None => completed,
+    }
+}
+
+/// Completes a plan that a caller has got from [`Subject::plan`]. Returns `None` if it is complete.
+pub(crate) fn resume(subject: &impl Subject, plan: &Plan) -> Option<Plan> {
+    let Some(profile) = plan.notes.get(draft::NOTE) else {
+        let has_power_cuts = plan.notes.contains_key(power_cuts::NOTE);
+        return has_power_cuts.then(|| settle(plan.clone()));
+    };
+    // A subject that only ever judges given plans may have no generator.
+    let original = profile.parse().ok().and_then(|profile| {
+        let captured = panics::catch(|| draft::capture(subject, plan.seed, profile));
+        Some((profile, captured.ok()?))
+    });
+    Some(match original {
+        Some((profile, (original, draft))) if original == *plan => {
+            complete(
+                subject,
+                (plan.seed, profile),
+                original,
+                draft.as_ref(),
+                false,
+            )
+            .plan
+        }
+        // Nobody can ask the caller what its edits would make of further changes.
+        Some(_) | None => settle(plan.clone()),
+    })
+}
+
+/// Removes the generator's notes from a plan, and puts its changes in order.
+fn settle(mut plan: Plan) -> Plan {
+    if plan.notes.remove(draft::NOTE).is_some() {
+        plan.events.sort_by_key(|event| event.at);
+    }
+    power_cuts::restore(&mut plan);
+    plan
+}
+
+fn complete<S: Subject>(
+    subject: &S,
+    seed: (u64, Profile),
+    plan: Plan,
+    draft: Option<&Draft>,
+    is_checked: bool,
+) -> Completed<S::Judge> {
+    let wants_trial = plan.notes.contains_key(draft::NOTE);
+    let mut plan = settle(plan);
+    let Some(draft) = draft.filter(|_| wants_trial) else {
+        return Completed::unchecked(plan, wants_trial);
+    };
+    let generated = settle(draft.plan.clone());
+    let is_intact = (plan.hosts, plan.phases.heal) == (generated.hosts, generated.phases.heal)
+        && contains(&plan.events, &generated.events);
+    // The checked run reports an invalid plan.
+    let prepared = is_intact.then(|| prepare(subject, &plan));
+    let Some(Ok((world, checker))) = prepared else {
+        return Completed::unchecked(plan, true);
+    };
+    let (added, mut outcome) = run(&world, &plan, draft, is_checked.then_some(checker));
+    plan.events.extend_from_slice(&added);
+    plan.events.sort_by_key(|event| event.at);
+    let allowed = settle(draft.submit(subject, seed, added));
+    let mut is_weakened = false;
+    if allowed != plan {
+        plan.events.retain(|event| event.change.client().is_none());
+        is_weakened = !contains(&allowed.events, &plan.events);
+        plan = allowed;
+        // Only a violation says something about this seed: that it needs an unchecked trial run.
+        outcome = outcome.filter(|run| run.violation.is_some());
+    }
+    Completed {
+        plan,
+        is_weakened,
+        outcome,
+    }
+}
+
+/// Returns whether `all` has each of `some`. Both are sorted by time.
+fn contains(all: &[ScheduledChange], some: &[ScheduledChange]) -> bool {
+    some.iter().all(|event| {
+        let later = &all[all.partition_point(|other| other.at < event.at)..];
+        let mut simultaneous = later.iter().take_while(|other| other.at == event.at);
+        simultaneous.any(|other| other == event)
+    })
+}
+
+/// Returns the changes that the nemesis makes. With a checker, also runs on to the end of the plan,
+/// and returns the outcome.
+fn run<W: World, J: Observer<W::Machine>>(
+    world: &W,
+    plan: &Plan,
+    draft: &Draft,
+    checker: Option<J>,
+) -> (Vec<ScheduledChange>, Option<Outcome<J>>) {
+    let is_checked = checker.is_some();
+    let describe = |message: &[u8]| world.describe(message);
+    let nemesis = Nemesis::new(plan, draft, &describe);
+    let mut engine = Engine::new(world, plan, (nemesis, checker))
         .without_hash()
-        .without_backtrace()
-        .without_invariants();
+        .without_backtrace();
+    if !is_checked {
+        engine = engine.without_invariants();
+    }
     engine.detect_floods();
     let mut added = Vec::new();
     loop {
-        let Some(at) = engine.observer().next_at() else {
-            return added;
+        let Some(at) = engine.observer().0.next_at() else {
+            break;
         };
         if engine.try_advance(at) {
-            let change = engine.observer().act();
+            let change = engine.observer().0.act();
             if let Some(change) = change {
                 engine.apply(&change);
                 let at = Instant::from_micros(at);
                 added.push(ScheduledChange { at, change });
             }
         } else if !engine.step() {
-            return added;
+            break;
         }
     }
+    if is_checked {
+        engine.run_until(Instant::from_micros(u64::MAX));
+    }
+    (added, engine.finish().try_map(|(_, checker)| checker))
 }

@@ -80,6 +80,7 @@ impl<S: Model> Linearizability<S> {
             keys: BTreeMap::new(),
             early_steps: 0,
             completed: 0,
+            refused: 0,
             undecided: 0,
         }))
     }
@@ -115,6 +116,14 @@ impl<S: Model> Linearizability<S> {
         cases.add(COMPLETED, checker.completed);
         cases.add(UNDECIDED, checker.undecided);
         cases
+    }
+
+    /// Returns how many operations have completed so far, and how many were refused.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn outcomes(&self) -> (u64, u64) {
+        let checker = self.0.inner();
+        (checker.completed, checker.refused)
     }
 }
 
@@ -240,6 +249,7 @@ struct Checker<S: Model> {
     /// The steps that checks before the end of the run have taken.
     early_steps: u64,
     completed: u64,
+    refused: u64,
     undecided: u64,
 }
 
@@ -321,7 +331,10 @@ impl<S: Model> Checker<S> {
                 key.is_suspect |= key.likely.apply(key.history.operation(request)) != output;
                 key.history.reply(step, request, output);
             }
-            Reply::Refused => key.history.refuse(step, request),
+            Reply::Refused => {
+                self.refused += 1;
+                key.history.refuse(step, request);
+            }
             Reply::Unknown | Reply::Unsolicited => {}
             Reply::Unreadable => {
                 let text = format!("{exchange}, which the checker cannot read as a reply");

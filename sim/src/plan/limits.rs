@@ -28,6 +28,10 @@ const INVARIANT_INTERVAL_NOTE: &str = "invariant-interval";
 /// A check scans a server's state, so it costs more than handling an input. The interval is prime so
 /// that it does not fall into step with periodic traffic.
 const DEFAULT_INVARIANT_INTERVAL: u64 = 17;
+/// The key of the note that sets [`Plan::most_down`].
+pub(crate) const MOST_DOWN_NOTE: &str = "most-down";
+/// The key of the note that sets [`Plan::split_batches`].
+pub(crate) const SPLIT_BATCHES_NOTE: &str = "split-batches";
 
 const MAX_BUFFER: u32 = 16 << 20;
 const MAX_BACKLOG: u32 = 65_536;
@@ -86,18 +90,29 @@ impl Plan {
             .try_for_each(|event| self.check_event(event))
     }
 
+    fn number(&self, note: &str) -> Option<u64> {
+        self.notes.get(note)?.parse().ok()
+    }
+
     /// Returns the units of work that servers may do in a burst, beyond what the changes explain.
     pub(crate) fn flood_limit(&self) -> u64 {
-        let note = self.notes.get(FLOOD_LIMIT_NOTE);
-        note.and_then(|limit| limit.parse().ok())
-            .unwrap_or(DEFAULT_FLOOD_LIMIT)
+        self.number(FLOOD_LIMIT_NOTE).unwrap_or(DEFAULT_FLOOD_LIMIT)
     }
 
     /// Returns how many inputs a server handles between two checks of its invariants; 0 for no checks.
     pub(crate) fn invariant_interval(&self) -> u64 {
-        let note = self.notes.get(INVARIANT_INTERVAL_NOTE);
-        note.and_then(|interval| interval.parse().ok())
+        self.number(INVARIANT_INTERVAL_NOTE)
             .unwrap_or(DEFAULT_INVARIANT_INTERVAL)
+    }
+
+    /// Returns how many servers faults may take down at once.
+    pub(crate) fn most_down(&self) -> Option<u64> {
+        self.number(MOST_DOWN_NOTE)
+    }
+
+    /// Returns how many of 1000 crashes during a write find that it had only some of the records.
+    pub(crate) fn split_batches(&self) -> u64 {
+        self.number(SPLIT_BATCHES_NOTE).unwrap_or(0)
     }
 
     /// Checks everything but the single events. `line_of` gives the line of a setting, for errors.
@@ -139,7 +154,12 @@ impl Plan {
             0,
             MAX_NOTES as u64,
         )?;
-        for key in [FLOOD_LIMIT_NOTE, INVARIANT_INTERVAL_NOTE] {
+        for key in [
+            FLOOD_LIMIT_NOTE,
+            INVARIANT_INTERVAL_NOTE,
+            MOST_DOWN_NOTE,
+            SPLIT_BATCHES_NOTE,
+        ] {
             if let Some(value) = self.notes.get(key)
                 && value.parse::<u64>().is_err()
             {
@@ -208,7 +228,9 @@ impl Plan {
             Change::Disk(_, DiskFault::Slow(span)) if span.as_micros() > MAX_MOMENT => {
                 too("the duration", MAX_MOMENT)
             }
-            Change::Damage(_, permille) if *permille > 1000 => too("the share", 1000),
+            Change::Damage(_, permille) if *permille > 1000 && change.message_fault().is_none() => {
+                too("the share", 1000)
+            }
             Change::Buffer(_, bytes) if *bytes > MAX_BUFFER => too("the buffer", MAX_BUFFER.into()),
             Change::Drift(_, ppm) if ppm.unsigned_abs() > MAX_DRIFT => {
                 too("the drift", MAX_DRIFT.into())

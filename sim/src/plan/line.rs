@@ -2,7 +2,7 @@
 
 use super::limits::fault;
 use super::text::{CONNECTS, CRASH_MODES, FLAGS, Words};
-use super::{Change, Direction, MAX_SAY, PlanError};
+use super::{Change, Direction, MAX_SAY, MessageFault, PlanError};
 use crate::names::{Client, Host};
 use chatroom_machine::{Duration, ListenerId};
 use std::str::FromStr;
@@ -113,6 +113,10 @@ impl<'a> Line<'a> {
         let word = self.word("a change")?;
         if let Some(change) = self.disk_fault(word)? {
             return Ok(change);
+        }
+        if let Some(fault) = MessageFault::named(word) {
+            let direction = self.direction()?;
+            return Ok(fault(self.number("a count up to 65535")?).on(direction));
         }
         Ok(match word {
             "start" => Change::Start(self.host()?),

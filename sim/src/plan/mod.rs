@@ -4,15 +4,17 @@
 mod disk;
 mod limits;
 mod line;
+mod message;
 mod text;
 
 pub use disk::{DiskFamilies, DiskFault, add_disk_faults, add_old_disk};
-pub(crate) use limits::FLOOD_LIMIT_NOTE;
+pub(crate) use limits::{FLOOD_LIMIT_NOTE, MOST_DOWN_NOTE, SPLIT_BATCHES_NOTE};
 pub use limits::{
     MAX_DRIFT, MAX_EVENTS, MAX_HOSTS, MAX_MOMENT, MAX_NOTE, MAX_NOTES, MAX_SAY, MAX_TEXT,
     PlanError, fault,
 };
 pub use line::{excerpt, wrong};
+pub(crate) use message::MessageFault;
 
 use crate::names::{Client, Host};
 use chatroom_machine::ListenerId;
@@ -38,7 +40,9 @@ pub struct Plan {
     /// Protocol-specific settings, such as a profile or a variant. Each key is one word, and its
     /// value is the rest of the line. The engine itself reads only `recall` (which replies contain
     /// ids that clients send back), `flood-limit` (how much work servers may do beyond what the
-    /// plan explains) and `invariant-interval` (how often the servers' state is checked).
+    /// plan explains), `invariant-interval` (how often the servers' state is checked), `most-down`
+    /// (how many servers may be down at once) and `split-batches` (how many of 1000 crashes fall
+    /// between the records of a write).
     pub notes: BTreeMap<String, String>,
     /// The changes. Changes with the same time are applied in list order.
     pub events: Vec<ScheduledChange>,
@@ -145,6 +149,10 @@ pub enum Change {
     HalfOpen(Direction),
     /// Flips a bit in this many of 1000 chunks in a direction; zero ends the fault. Only for tests
     /// of robustness: TCP's checksum keeps such damage rare.
+    ///
+    /// Some unspecified values beyond 1000 stand for the lines `lose-message`, `duplicate-message` and
+    /// `delay-message`. Generated plans have them only [on
+    /// request](crate::generate::Commands::tolerates_unreliable_messages).
     Damage(Direction, u32),
     /// Sets the buffer size, in bytes, of connections in a direction; zero restores the default.
     /// Bytes already in flight are not lost.
@@ -247,12 +255,20 @@ impl Plan {
         self.events.push(ScheduledChange { at, change });
     }
 
+    /// Sets a note, unless the plan has as many as it may.
+    pub(crate) fn add_note(&mut self, key: &str, value: impl ToString) {
+        if self.notes.len() < MAX_NOTES {
+            self.notes.insert(key.to_owned(), value.to_string());
+        }
+    }
+
     /// Returns whether the plan flips bits on a link, as in the profile `bytes`. Servers without
     /// checksums may then accept corrupted messages, so a checker should not enforce the protocol's
     /// guarantees.
     #[must_use]
     pub fn corrupts_links(&self) -> bool {
-        let corrupts = |event: &ScheduledChange| matches!(event.change, Change::Damage(_, 1..));
+        let corrupts =
+            |event: &ScheduledChange| matches!(event.change, Change::Damage(_, 1..=1000));
         self.events.iter().any(corrupts)
     }
 }

@@ -107,7 +107,10 @@ impl fmt::Display for Change {
             }
             Self::Reset(direction) => write!(f, "reset {direction}"),
             Self::HalfOpen(direction) => write!(f, "half-open {direction}"),
-            Self::Damage(direction, permille) => write!(f, "damage {direction} {permille}"),
+            Self::Damage(direction, permille) => match self.message_fault() {
+                Some((_, fault)) => write!(f, "{} {direction} {}", fault.name(), fault.number()),
+                None => write!(f, "damage {direction} {permille}"),
+            },
             Self::Buffer(direction, bytes) => write!(f, "buffer {direction} {bytes}"),
             Self::Disk(host, fault) => fault.write(*host, f),
             Self::Heal => f.write_str("heal"),

@@ -1,7 +1,7 @@
 //! The ways in which the shrinker divides a plan into parts that it may remove.
 
 use crate::framing::Splitter;
-use crate::plan::{Change, DiskFault, Plan};
+use crate::plan::{Change, Connects, DiskFault, Plan};
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::discriminant;
 use std::ops::Range;
@@ -135,6 +135,7 @@ fn is_repair(fault: &Change, later: &Change) -> bool {
         | (Pause(one), Resume(other))
         | (Disk(one, DiskFault::Hang(true)), Disk(other, DiskFault::Hang(false))) => one == other,
         (Cut(one), Mend(other)) | (Clog(one), Unclog(other)) => one == other,
+        (Change::Connects(one, _), Change::Connects(other, Connects::Work)) => one == other,
         (Lag(one, _), Lag(other, lag)) => one == other && lag.as_micros() == 0,
         _ => false,
     }

@@ -38,6 +38,10 @@ impl<S: Subject + 'static> Subject for Erased<S> {
         ))
     }
 
+    fn checks_trial_runs(&self) -> bool {
+        self.0.checks_trial_runs()
+    }
+
     fn options(&self) -> String {
         self.0.options()
     }

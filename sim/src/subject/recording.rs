@@ -1,6 +1,6 @@
 //! Records a run for people to read, up to the end of the step in which a property is violated.
 
-use super::{AnySubject, Subject};
+use super::{AnySubject, Subject, prepare};
 use crate::engine::{Engine, World};
 use crate::observer::{Context, Event, Observer, Violation};
 use crate::plan::{Plan, PlanError};
@@ -34,8 +34,7 @@ pub(super) fn record(
 ) -> Result<(Recorder, Option<Violation>), PlanError> {
     let completed = subject.after_trial_run(plan);
     let plan = completed.as_ref().unwrap_or(plan);
-    plan.check()?;
-    let (world, checker) = subject.prepare(plan)?;
+    let (world, checker) = prepare(subject, plan)?;
     let violation = None;
     let observer = (Recorder::default(), Patient { checker, violation });
     let engine = Engine::new(&world, plan, observer);

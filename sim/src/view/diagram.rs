@@ -420,6 +420,7 @@ impl<'a> Bands<'a> {
             Change::Connects(direction, how) => {
                 self.direction(index, "connects", *direction, label(*how != Connects::Work));
             }
+            Change::Damage(..) if change.message_fault().is_some() => {}
             Change::Damage(direction, permille) => {
                 self.direction(index, "damage", *direction, label(*permille > 0));
             }

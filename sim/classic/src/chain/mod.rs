@@ -46,6 +46,10 @@ impl Subject for ChainServers {
         Ok((*self, ByLine::new(Judge::new(plan))))
     }
 
+    fn checks_trial_runs(&self) -> bool {
+        true
+    }
+
     fn options(&self) -> String {
         let broken = self.0.map(|bug| format!(" --broken {bug}"));
         format!(" --protocol chain{}", broken.unwrap_or_default())

@@ -152,6 +152,10 @@ impl<M: Chat, F: Fn(Config) -> M + Clone> Subject for ChatServers<F> {
         Ok((Grid::new(setup, self.make.clone()), checker))
     }
 
+    fn checks_trial_runs(&self) -> bool {
+        true
+    }
+
     fn options(&self) -> String {
         self.bug
             .map_or_else(String::new, |bug| format!(" --broken {bug}"))

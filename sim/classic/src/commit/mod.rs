@@ -151,6 +151,10 @@ impl<P: Replica<Options = Options<Broken>>> Subject for Playlists<P> {
         Ok((world, ByLine::new(checker)))
     }
 
+    fn checks_trial_runs(&self) -> bool {
+        true
+    }
+
     fn options(&self) -> String {
         let algorithm = self.algorithm().map(|name| format!(" --commit {name}"));
         let mode = algorithm.unwrap_or_default();

@@ -30,11 +30,21 @@ const SUBSCRIBER: u8 = 7;
 
 struct Clients {
     profile: Profile,
+    greeting: Option<&'static [u8]>,
 }
 
 /// Returns the plan of a seed.
 #[must_use]
 pub fn generate(seed: u64, profile: Profile) -> Plan {
+    generate_with_greeting(seed, profile, None)
+}
+
+/// Like [`generate`], but every client begins with `greeting`.
+pub(crate) fn generate_with_greeting(
+    seed: u64,
+    profile: Profile,
+    greeting: Option<&'static [u8]>,
+) -> Plan {
     chatroom_sim::generate::generate(seed, profile, |plan, _, choice| {
         slow::draw(plan, profile, choice);
         plan.notes.insert("protocol".to_owned(), "kv".to_owned());
@@ -43,7 +53,7 @@ pub fn generate(seed: u64, profile: Profile) -> Plan {
         plan.notes.insert("recall".to_owned(), recalled.to_owned());
         draw_durability(plan, choice);
         draw_snapshot_size(plan, choice);
-        Clients { profile }
+        Clients { profile, greeting }
     })
 }
 
@@ -289,6 +299,10 @@ impl Commands for Clients {
 
     fn steady_clients(&self) -> u8 {
         2
+    }
+
+    fn greeting(&self, _: u8) -> Option<&'static [u8]> {
+        self.greeting
     }
 
     fn has_volumes(&self) -> bool {

@@ -25,6 +25,7 @@ pub use changes::WATCH;
 pub use checker::{Judge, LINEARIZABLE, ONCE};
 pub use fencing::FENCING;
 pub use generate::generate;
+pub(crate) use generate::generate_with_greeting;
 pub use ids::UNIQUE;
 pub use leases::{EXPIRY, LEASE};
 #[doc(hidden)]

@@ -78,21 +78,32 @@ impl<S: Fillable> WithSmallDisks<S> {
     }
 }
 
+/// Returns the plan of the scenario, if the seed is one of its own.
+fn scenario_plan<S: Fillable>(seed: u64) -> Option<Plan> {
+    let choice = Choice::seed(seed).on(NOTE);
+    if choice.below(20) != 14 {
+        return None;
+    }
+    let mut plan = Plan::new(seed, 3, END);
+    // A server admits all requests of one read, so reads are scaled down too.
+    plan.net.read = 4_096;
+    let capacity = choice.on("bytes").between(900, 1_500) * 1_000;
+    plan.notes.insert(NOTE.into(), capacity.to_string());
+    let notes = S::NOTES.map(|(key, text)| (key.into(), text.into()));
+    plan.notes.extend(notes);
+    Some(plan)
+}
+
 impl<S: Fillable> AnySubject for WithSmallDisks<S> {
     fn plan(&self, seed: u64, profile: Profile) -> Plan {
-        let choice = Choice::seed(seed).on(NOTE);
-        // This number leaves the pinned seeds of injected bugs their plans.
-        if choice.below(20) != 14 {
-            return self.0.plan(seed, profile);
+        scenario_plan::<S>(seed).unwrap_or_else(|| self.0.plan(seed, profile))
+    }
+
+    fn seed_verdict(&self, seed: u64, profile: Profile) -> Result<Verdict, PlanError> {
+        match scenario_plan::<S>(seed) {
+            Some(plan) => self.verdict(&plan),
+            None => self.0.seed_verdict(seed, profile),
         }
-        let mut plan = Plan::new(seed, 3, END);
-        // A server admits all requests of one read, so reads are scaled down too.
-        plan.net.read = 4_096;
-        let capacity = choice.on("bytes").between(900, 1_500) * 1_000;
-        plan.notes.insert(NOTE.into(), capacity.to_string());
-        let notes = S::NOTES.map(|(key, text)| (key.into(), text.into()));
-        plan.notes.extend(notes);
-        plan
     }
 
     fn after_trial_run(&self, plan: &Plan) -> Option<Plan> {

@@ -176,6 +176,10 @@ impl<S: Service> Subject for Servers<S> {
         Ok((servers, ByLine::new(S::judge(plan))))
     }
 
+    fn checks_trial_runs(&self) -> bool {
+        true
+    }
+
     fn options(&self) -> String {
         let broken = |bug| format!(" --broken {bug}");
         S::OPTIONS.to_owned() + &self.rules.0.map_or_else(String::new, broken)

@@ -107,6 +107,14 @@ impl<S: AnySubject> WithBackups<S> {
         }
     }
 
+    fn of_seed(&self, seed: u64, profile: Profile) -> &dyn AnySubject {
+        if profile != Profile::Bytes && Choice::seed(seed).on(NOTE.0).below(16) == 11 {
+            &self.backups
+        } else {
+            &self.others
+        }
+    }
+
     fn of(&self, plan: &Plan) -> &dyn AnySubject {
         if plan.notes.get(NOTE.0).is_some_and(|name| name == NOTE.1) {
             &self.backups
@@ -118,11 +126,11 @@ impl<S: AnySubject> WithBackups<S> {
 
 impl<S: AnySubject> AnySubject for WithBackups<S> {
     fn plan(&self, seed: u64, profile: Profile) -> Plan {
-        if profile != Profile::Bytes && Choice::seed(seed).on(NOTE.0).below(16) == 11 {
-            Subject::plan(&self.backups, seed, profile)
-        } else {
-            self.others.plan(seed, profile)
-        }
+        self.of_seed(seed, profile).plan(seed, profile)
+    }
+
+    fn seed_verdict(&self, seed: u64, profile: Profile) -> Result<Verdict, PlanError> {
+        self.of_seed(seed, profile).seed_verdict(seed, profile)
     }
 
     fn judge(&self, plan: &Plan) -> Result<Judged, PlanError> {

@@ -501,6 +501,7 @@ impl Judge {
             self.accepted.retain(|(of, _), _| of != who);
             self.reference.ended(who.host.0.into(), false);
         } else if let Event::Change { change } = event {
+            self.availability.faults.changed(context.now, change);
             if let Change::Disk(host, DiskFault::Lose) = change {
                 self.reference.ended(host.0.into(), true);
             } else if let Change::Damage(_, 1..) = change {

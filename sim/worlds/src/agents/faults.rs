@@ -6,7 +6,7 @@ use chatroom_agents::Dependency;
 use chatroom_classic_worlds::slow;
 use chatroom_machine::{Duration, Instant};
 use chatroom_sim::names::Host;
-use chatroom_sim::plan::{Change, Connects, DiskFault, MAX_MOMENT, Plan};
+use chatroom_sim::plan::{Change, Connects, DiskFault, MAX_MOMENT, Plan, ScheduledChange};
 use std::ops::Range;
 
 /// Servers that first start within this time start together, which is no fault.
@@ -20,6 +20,8 @@ const NEVER: Instant = Instant::from_micros(2 * MAX_MOMENT);
 /// The faults of one run.
 #[derive(Debug)]
 pub(super) struct Faults {
+    /// The plan without its requests, and with the faults that a trial run has added so far.
+    plan: Plan,
     /// When each server was down.
     outages: Vec<Vec<Range<Instant>>>,
     /// All faults other than outages: the two servers of the faulty link (or the faulty server
@@ -88,13 +90,22 @@ fn effect(change: &Change) -> Effect {
     })
 }
 
+fn is_relevant(change: &Change) -> bool {
+    !matches!(change, Change::Say(..) | Change::Open(..) | Change::Heal)
+}
+
 fn overlap(one: &Range<Instant>, other: &Range<Instant>) -> bool {
     one.start <= other.end && other.start < one.end
 }
 
 impl Faults {
     pub(super) fn new(plan: &Plan) -> Self {
+        let mut plan_of_faults = plan.clone();
+        plan_of_faults
+            .events
+            .retain(|event| is_relevant(&event.change));
         let mut faults = Self {
+            plan: plan_of_faults,
             outages: vec![
                 Some(Instant::ZERO..NEVER).into_iter().collect::<Vec<_>>();
                 plan.hosts.into()
@@ -106,6 +117,24 @@ impl Faults {
             initial_servers: initial_servers(plan).unwrap_or(plan.hosts).into(),
             warm_up: BOOTSTRAP + slow::allowance(plan).times(3),
         };
+        faults.read_plan();
+        faults
+    }
+
+    /// Takes note of a change, which may come from a trial run.
+    pub(super) fn changed(&mut self, now: Instant, change: &Change) {
+        let is_it = |event: &ScheduledChange| (event.at, &event.change) == (now, change);
+        if is_relevant(change) && !self.plan.events.iter().any(is_it) {
+            self.plan.push(now, change.clone());
+            self.read_plan();
+        }
+    }
+
+    fn read_plan(&mut self) {
+        let plan = &self.plan;
+        self.others.clear();
+        self.cuts.clear();
+        self.jumps.clear();
         let heal = plan.phases.heal;
         let detection = slow::times(plan).suspicion + slow::allowance(plan);
         let next = |change: &Change, from: Instant| {
@@ -117,9 +146,9 @@ impl Faults {
         };
         for event in &plan.events {
             if let Change::Jump(_, by) = event.change {
-                faults.jumps.push((event.at, by));
+                self.jumps.push((event.at, by));
             } else if let Change::Drift(_, ppm) = event.change {
-                faults.drift = faults.drift.max(ppm.unsigned_abs().into());
+                self.drift = self.drift.max(ppm.unsigned_abs().into());
             } else if matches!(event.change, Change::Disk(_, DiskFault::Slow(_)))
                 && next(&event.change, heal).is_some()
             {
@@ -139,16 +168,14 @@ impl Faults {
                 if matches!(event.change, Change::Cut(_) | Change::Clog(_))
                     && start + detection < end
                 {
-                    faults
-                        .others
+                    self.others
                         .push((ends, start..start + detection + AFTERMATH));
-                    faults.cuts.push((ends, start..end));
+                    self.cuts.push((ends, start..end));
                     start = end;
                 }
-                faults.others.push((ends, start..end + AFTERMATH));
+                self.others.push((ends, start..end + AFTERMATH));
             }
         }
-        faults
     }
 
     pub(super) fn started(&mut self, host: Host, now: Instant) {

@@ -333,6 +333,10 @@ impl<P: Protocol<Event = AgentsEvent> + 'static> Subject for AgentServers<P> {
         Ok((grid, ByLine::new(checker)))
     }
 
+    fn checks_trial_runs(&self) -> bool {
+        true
+    }
+
     fn options(&self) -> String {
         if let Some((.., options)) = &self.given {
             return options.clone();

@@ -56,6 +56,7 @@ impl Scenario {
             OnlyFaults
         });
         plan.events.retain(|event| event.change.client().is_none());
+        plan.notes.remove("trial-run");
         let mut script = Script {
             plan,
             agents: Vec::new(),
