@@ -15,6 +15,10 @@ pub(crate) struct ActivityReport {
     sent: u64,
     answered: u64,
     unsent: u64,
+    #[serde(default)]
+    pub(crate) weakened: u64,
+    #[serde(default)]
+    pub(crate) refusing: u64,
 }
 
 impl ActivityReport {
@@ -26,6 +30,8 @@ impl ActivityReport {
             sent: activity.sent,
             answered: activity.answered,
             unsent: activity.unsent,
+            weakened: activity.weakened,
+            refusing: activity.refusing,
         })
     }
 
@@ -36,6 +42,8 @@ impl ActivityReport {
         self.sent += other.sent;
         self.answered += other.answered;
         self.unsent += other.unsent;
+        self.weakened += other.weakened;
+        self.refusing += other.refusing;
         self
     }
 }

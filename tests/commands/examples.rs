@@ -212,13 +212,17 @@ fn a_sweep_that_keeps_going_counts_and_reports_each_group() {
     assert_eq!(pages.count(), said.matches(", first seed ").count());
 }
 
+fn counter_says(arguments: &str) -> String {
+    text(&run("counter", arguments).stdout).to_string()
+}
+
 #[test]
 fn a_failing_sweep_prints_its_coverage_last_and_only_on_request() {
     let folder = folder();
     let sweep = format!("sim sweep --no-timer --failures {}", folder.display());
-    let plain = text(&run("counter", &sweep).stdout);
+    let plain = counter_says(&sweep);
     assert!(!plain.contains("liveness checked"), "{plain}");
-    let said = text(&run("counter", &format!("{sweep} --coverage")).stdout);
+    let said = counter_says(&format!("{sweep} --coverage"));
     let (report, coverage) = said.split_once("\ncoverage:\n").expect("the coverage");
     assert!(report.contains("violates agreement"), "{said}");
     assert!(coverage.contains("liveness checked"), "{said}");
@@ -235,9 +239,9 @@ fn shrinking_that_stops_early_names_a_command_that_continues() {
     );
     run("counter", &format!("sim run --broken --seed 0 {files}"));
     let shrink = format!("sim shrink --broken {} --time 1ms", plan.display());
-    let said = text(&run("counter", &shrink).stdout);
+    let said = counter_says(&shrink);
     let (_, further) = said.split_once("shrink further: counter ").expect(&said);
-    let said = text(&run("counter", further.trim()).stdout);
+    let said = counter_says(further.trim());
     assert!(
         said.contains(", minimal") && !said.contains("further"),
         "{said}"

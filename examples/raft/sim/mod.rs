@@ -24,6 +24,7 @@ pub(super) struct Flags {
 pub(super) fn simulation(Flags { broken }: Flags) -> Simulation<Breakable> {
     Simulation::<Breakable>::new(request)
         .configure(move |config| config.protocol.1 = broken)
+        .unreliable_messages()
         .observer(|_| Safety::default())
         .linearizable(model::checker())
         .eventually("progress", progress)

@@ -30,6 +30,26 @@ pub fn warn_of_undecided(count: u64) {
     ));
 }
 
+/// Warns of the runs that [`Activity`](chatroom_sim::activity::Activity) counts as `weakened` and as
+/// `refusing`.
+pub fn warn_of_activity(weakened: u64, refusing: u64) {
+    if weakened > 0 {
+        warn(format_args!(
+            "the search was weakened in {weakened} of the seeds: faults are aimed at state \
+             changes only if `Subject::plan` calls the generator itself and keeps all its changes\n\
+             hint: state the protocol's limits in `Commands`, such as `tolerated_outages`"
+        ));
+    }
+    if refusing > 0 {
+        warn(format_args!(
+            "in {refusing} of the runs, the servers refused every request after they should have \
+             recovered\n\
+             hint: to get a report, assert in `eventually` that `replies_after_recovery` are not \
+             all refusals"
+        ));
+    }
+}
+
 /// Prints a warning. Unlike `eprintln!`, this is visible in a passing test.
 pub(crate) fn warn(text: impl Display) {
     _ = io::stderr().write_all(format!("warning: {text}\n").as_bytes());

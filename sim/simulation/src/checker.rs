@@ -27,9 +27,12 @@ pub struct Checker<P: Protocol> {
     always: Vec<Assertion<P>>,
     eventually: Vec<Assertion<P>>,
     checks: Vec<Box<dyn Check<P>>>,
-    requests: ByLine<Requests>,
+    lines: ByLine<Lines>,
     liveness: Liveness,
     was_liveness_checked: bool,
+    /// What had been answered when the servers had to have recovered.
+    at_recovery: Option<Answers>,
+    has_only_refused: bool,
     /// The step of the latest input or output of any server, which a report marks as the cause of a
     /// wrong state.
     last_activity: Option<u64>,
@@ -40,14 +43,17 @@ pub struct Checker<P: Protocol> {
 impl<P: Protocol> Checker<P> {
     pub(crate) fn new(simulation: &Simulation<P>, plan: &Plan) -> Self {
         Self {
-            is_exempt: plan.corrupts_links() || damages_disks(plan),
+            is_exempt: plan.corrupts_links()
+                || damages_disks(plan, simulation.faults.lost_disks > 0),
             size: plan.hosts,
             always: simulation.always.clone(),
             eventually: simulation.eventually.clone(),
             checks: simulation.checks.iter().map(|new| new(plan)).collect(),
-            requests: ByLine::default(),
+            lines: ByLine::default(),
             liveness: Liveness::new(plan, simulation.recovery_time),
             was_liveness_checked: false,
+            at_recovery: None,
+            has_only_refused: false,
             last_activity: None,
             last_events: BTreeMap::new(),
         }
@@ -62,6 +68,7 @@ impl<P: Protocol> Checker<P> {
         for check in &self.checks {
             cases.merge(&check.coverage());
         }
+        cases.activity.refusing = self.has_only_refused.into();
         if !self.eventually.is_empty() {
             cases.expect(LIVENESS_CHECKED);
             cases.add(LIVENESS_CHECKED, self.was_liveness_checked.into());
@@ -69,15 +76,29 @@ impl<P: Protocol> Checker<P> {
         cases
     }
 
+    fn answers(&mut self) -> Answers {
+        let operations = self.checks.iter().map(|check| check.operations());
+        Answers {
+            lines: self.lines.observer().replies.len(),
+            completed: operations.clone().map(|(completed, _)| completed).sum(),
+            refused: operations.map(|(_, refused)| refused).sum(),
+        }
+    }
+
     fn check_states(
         &mut self,
         context: &Context<'_, Node<P>>,
         is_over: bool,
     ) -> Result<(), Violation> {
+        let at_end = is_over.then(|| self.answers());
+        let Lines { requests, replies } = self.lines.observer();
+        let recovered = self.at_recovery.map_or(replies.len(), |then| then.lines);
         let cluster = Cluster {
             server: &|host| cluster::server(context, host),
             size: self.size,
-            requests: &self.requests.observer().0,
+            requests,
+            replies,
+            replies_after_recovery: &replies[recovered..],
             unanswered: self.liveness.unanswered(),
         };
         for (name, check) in &self.always {
@@ -88,6 +109,10 @@ impl<P: Protocol> Checker<P> {
             && cluster.servers().count() > cluster.size() / 2
         {
             self.was_liveness_checked = true;
+            if let Some((then, now)) = self.at_recovery.zip(at_end) {
+                self.has_only_refused =
+                    now.completed == then.completed && now.refused > then.refused;
+            }
             for (name, check) in &self.eventually {
                 let steps = self.last_events.values().copied().chain([context.step]);
                 Violation::unless_panics(name, steps, || check(&cluster))?;
@@ -106,11 +131,16 @@ impl<P: Protocol> Observer<Node<P>> for Checker<P> {
         if self.is_exempt {
             return Ok(());
         }
+        self.liveness.observe(context.now, event);
+        if !self.liveness.has_recovered(context.now) {
+            self.at_recovery = None;
+        } else if self.at_recovery.is_none() {
+            self.at_recovery = Some(self.answers());
+        }
         for check in &mut self.checks {
             check.observe(context, event)?;
         }
-        self.requests.observe(context, event)?;
-        self.liveness.observe(context.now, event);
+        self.lines.observe(context, event)?;
         if let Event::Ended { who, .. } = event {
             self.last_events.remove(&who.host);
         } else if let Event::Emitted { who, event, .. } = event
@@ -144,24 +174,43 @@ const fn may_show_partial_state<E>(event: &Event<'_, E>) -> bool {
     )
 }
 
-fn damages_disks(plan: &Plan) -> bool {
+fn damages_disks(plan: &Plan, tolerates_losses: bool) -> bool {
     use DiskFault::{CutFile, Flip, Lose, LoseFile, Restore};
     plan.events.iter().any(|event| {
+        let change = &event.change;
         matches!(
-            event.change,
-            Change::Disk(_, Lose | Restore | Flip(_) | CutFile(_) | LoseFile(_))
-        )
+            change,
+            Change::Disk(_, Restore | Flip(_) | CutFile(_) | LoseFile(_))
+        ) || !tolerates_losses && matches!(change, Change::Disk(_, Lose))
     })
+}
+
+/// The replies up to some moment.
+#[derive(Clone, Copy, Debug, Default)]
+struct Answers {
+    lines: usize,
+    /// The operations that a check knows to have completed, and to have been refused.
+    completed: u64,
+    refused: u64,
 }
 
 /// An observer with coverage counters.
 pub(crate) trait Check<P: Protocol>: Observer<Node<P>> {
     fn coverage(&self) -> Sometimes;
+
+    /// Returns how many operations have completed, and how many were refused.
+    fn operations(&self) -> (u64, u64) {
+        (0, 0)
+    }
 }
 
 impl<P: Protocol, M: Model> Check<P> for Linearizability<M> {
     fn coverage(&self) -> Sometimes {
         self.sometimes()
+    }
+
+    fn operations(&self) -> (u64, u64) {
+        self.outcomes()
     }
 }
 
@@ -214,13 +263,17 @@ impl<P: Protocol, S, F: Fn(&mut S, u32, &P::Event)> Observer<Node<P>> for EventC
     }
 }
 
-/// Collects the lines that clients send.
+/// Collects the lines that clients send and receive.
 #[derive(Default)]
-struct Requests(Vec<String>);
+struct Lines {
+    requests: Vec<String>,
+    replies: Vec<String>,
+}
 
-impl<M: Machine> LineObserver<M> for Requests {
+impl<M: Machine> LineObserver<M> for Lines {
     fn client_sent(&mut self, _: &Context<'_, M>, _: Client, line: &[u8]) -> Result<(), Violation> {
-        self.0.push(String::from_utf8_lossy(line).into_owned());
+        self.requests
+            .push(String::from_utf8_lossy(line).into_owned());
         Ok(())
     }
 
@@ -228,8 +281,10 @@ impl<M: Machine> LineObserver<M> for Requests {
         &mut self,
         _: &Context<'_, M>,
         _: Client,
-        _: &[u8],
+        line: &[u8],
     ) -> Result<(), Violation> {
+        self.replies
+            .push(String::from_utf8_lossy(line).into_owned());
         Ok(())
     }
 }

@@ -9,6 +9,8 @@ pub struct Cluster<'a, P: Protocol> {
     pub(crate) server: &'a dyn Fn(Host) -> Option<&'a P>,
     pub(crate) size: u16,
     pub(crate) requests: &'a [String],
+    pub(crate) replies: &'a [String],
+    pub(crate) replies_after_recovery: &'a [String],
     pub(crate) unanswered: usize,
 }
 
@@ -30,6 +32,23 @@ impl<'a, P: Protocol> Cluster<'a, P> {
     #[must_use]
     pub const fn requests(&self) -> &'a [String] {
         self.requests
+    }
+
+    /// Returns all lines that clients have received so far, in order.
+    #[must_use]
+    pub const fn replies(&self) -> &'a [String] {
+        self.replies
+    }
+
+    /// Returns the lines that clients have received since the [recovery
+    /// time](crate::Simulation::recovery_time) after the last fault and the last start. A liveness
+    /// property can assert that these are not all refusals.
+    ///
+    /// Generated plans have requests at that time. There are no such lines if shrinking has removed
+    /// the requests, or if a server started late.
+    #[must_use]
+    pub const fn replies_after_recovery(&self) -> &'a [String] {
+        self.replies_after_recovery
     }
 
     /// Returns how many requests are unanswered on the connections that were opened after the last

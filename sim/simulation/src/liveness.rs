@@ -4,9 +4,10 @@
 //! follows from what happens in the run, and not from the generator's schedule.
 
 use chatroom_machine::{Duration, Instant};
+use chatroom_sim::names::Host;
 use chatroom_sim::observer::Event;
 use chatroom_sim::plan::{Change, Connects, DiskFault, Plan};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Debug)]
 pub(crate) struct Liveness {
@@ -14,8 +15,13 @@ pub(crate) struct Liveness {
     heal: Instant,
     /// The time of the heal, or of a later fault, start or request.
     quiet_since: Instant,
+    /// The time of the heal, or of a later fault or start.
+    calm_since: Instant,
     /// Whether a fault may last beyond the heal, so that no progress can be expected.
     has_lasting_fault: bool,
+    size: u16,
+    /// The servers that believe the grid to be smaller.
+    resized: BTreeSet<Host>,
     /// The number of unanswered requests on each connection that no fault has affected.
     unanswered: BTreeMap<u64, usize>,
 }
@@ -26,13 +32,23 @@ impl Liveness {
             recovery_time,
             heal: plan.phases.heal,
             quiet_since: plan.phases.heal,
+            calm_since: plan.phases.heal,
             has_lasting_fault: false,
+            size: plan.hosts,
+            resized: BTreeSet::new(),
             unanswered: BTreeMap::new(),
         }
     }
 
     pub(crate) fn is_due(&self, now: Instant) -> bool {
-        !self.has_lasting_fault && now >= self.quiet_since + self.recovery_time
+        self.has_recovered(now) && now >= self.quiet_since + self.recovery_time
+    }
+
+    /// Returns whether a request that is sent now should find the servers recovered.
+    pub(crate) fn has_recovered(&self, now: Instant) -> bool {
+        !self.has_lasting_fault
+            && self.resized.is_empty()
+            && now >= self.calm_since + self.recovery_time
     }
 
     pub(crate) fn unanswered(&self) -> usize {
@@ -41,12 +57,20 @@ impl Liveness {
 
     pub(crate) fn observe<E>(&mut self, now: Instant, event: &Event<'_, E>) {
         let lines = |bytes: &[u8]| bytes.iter().filter(|byte| **byte == b'\n').count();
-        if let Event::Change { change } = event {
+        if let Event::Change {
+            change: &Change::Resize(host, size),
+        } = *event
+        {
+            self.calm_since = self.calm_since.max(now);
+            self.resized.remove(&host);
+            self.resized.extend((size != self.size).then_some(host));
+        } else if let Event::Change { change } = event {
             // The heal does not make a client read again.
             self.has_lasting_fault |= matches!(change, Change::StopReading(_, true))
                 || (now >= self.heal && !is_transient(change));
         } else if let Event::Started { .. } | Event::Ended { .. } = event {
             self.quiet_since = self.quiet_since.max(now);
+            self.calm_since = self.calm_since.max(now);
             self.unanswered.clear();
         } else if let Event::ClientOpened { link, .. } = event
             && now > self.heal

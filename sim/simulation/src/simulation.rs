@@ -10,7 +10,7 @@ use chatroom_sim::generate::Profile;
 use chatroom_sim::linearizability::{Linearizability, Model};
 use chatroom_sim::names::Host;
 use chatroom_sim::observer::Observer;
-use chatroom_sim::plan::{MAX_HOSTS, Plan, PlanError, fault};
+use chatroom_sim::plan::{Change, MAX_HOSTS, Plan, PlanError, fault};
 use chatroom_sim::random::Choice;
 use chatroom_sim::sometimes::Sometimes;
 use chatroom_sim::subject::Subject;
@@ -23,9 +23,41 @@ const RECOVERY_TIME: Duration = Duration::from_millis(4_000);
 
 pub(crate) type Request = Arc<dyn Fn(u64, Choice) -> String + Send + Sync>;
 type Describe = Arc<dyn Fn(&[u8]) -> Option<String> + Send + Sync>;
-type Configure<O> = Arc<dyn Fn(&mut Config<O>) + Send + Sync>;
+type Configure<O> = Arc<dyn Fn(&mut Config<O>, Choice) + Send + Sync>;
 pub(crate) type Assertion<P> = (&'static str, Arc<dyn Fn(&Cluster<'_, P>) + Send + Sync>);
 type NewCheck<P> = Arc<dyn Fn(&Plan) -> Box<dyn Check<P>> + Send + Sync>;
+
+/// The faults that a protocol tolerates, where they differ from the usual ones.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct FaultModel {
+    pub(crate) most_down: Option<u16>,
+    pub(crate) lost_disks: u8,
+    pub(crate) has_unreliable_messages: bool,
+}
+
+impl FaultModel {
+    /// Rejects a plan in which too many servers are down because they never start, as the shrinker
+    /// might make one. The engine keeps later faults within the limit.
+    fn check_starts(self, plan: &Plan) -> Result<(), PlanError> {
+        let starts = |host| {
+            let mut early = plan
+                .events
+                .iter()
+                .filter(|event| event.at <= plan.phases.warm_up);
+            early.any(|event| event.change == Change::Start(Host(host)))
+        };
+        let absent = (0..plan.hosts).filter(|host| !starts(*host)).count();
+        match self.most_down {
+            Some(most) if absent > most.into() => fault(
+                0,
+                format!(
+                    "{absent} servers do not start during the warm-up: expected at most {most}"
+                ),
+            ),
+            Some(_) | None => Ok(()),
+        }
+    }
+}
 
 /// A simulation of the protocol `P`: its workload, and the properties that every run must satisfy.
 ///
@@ -42,6 +74,11 @@ pub struct Simulation<P: Protocol> {
     describe: Option<Describe>,
     pub(crate) servers: Option<u16>,
     pub(crate) recovery_time: Duration,
+    pub(crate) faults: FaultModel,
+    /// The seed of the plan for which this simulation is the world.
+    seed: u64,
+    /// Whether a checker is given the plan, and so may rely on it being complete.
+    reads_plans: bool,
     pub(crate) always: Vec<Assertion<P>>,
     pub(crate) eventually: Vec<Assertion<P>>,
     pub(crate) checks: Vec<NewCheck<P>>,
@@ -65,6 +102,9 @@ impl<P: Protocol + 'static> Simulation<P> {
             describe: None,
             servers: None,
             recovery_time: RECOVERY_TIME,
+            faults: FaultModel::default(),
+            seed: 0,
+            reads_plans: false,
             always: Vec::new(),
             eventually: Vec::new(),
             checks: Vec::new(),
@@ -75,10 +115,49 @@ impl<P: Protocol + 'static> Simulation<P> {
     /// Changes each server's configuration before it starts, for example to set the protocol's
     /// options. [`Config::observe`] is on.
     pub fn configure(
-        mut self,
+        self,
         configure: impl Fn(&mut Config<P::Options>) + Send + Sync + 'static,
     ) -> Self {
-        self.settings.push(Arc::new(configure));
+        self.vary(move |config, _| configure(config))
+    }
+
+    /// Like [`configure`](Self::configure), but with a [`Choice`] that differs between runs, and is
+    /// the same for all servers and restarts of one run. Draw small limits from it, such as a batch
+    /// size or a snapshot interval, so that rare paths become common. Give each draw a name, as in
+    /// `choice.on("batch").between(1, 8)`.
+    pub fn vary(
+        mut self,
+        vary: impl Fn(&mut Config<P::Options>, Choice) + Send + Sync + 'static,
+    ) -> Self {
+        self.settings.push(Arc::new(vary));
+        self
+    }
+
+    /// Limits how many servers are down at once. By default all may be. Paused and partitioned
+    /// servers do not count, and a server stops counting as soon as it restarts.
+    pub fn at_most_down(mut self, count: u16) -> Self {
+        self.faults.most_down = Some(count);
+        self
+    }
+
+    /// Lets servers come back with an empty disk, up to `count` times in one run.
+    pub fn lost_disks(mut self, count: u8) -> Self {
+        self.faults.lost_disks = count;
+        self
+    }
+
+    /// Also loses, duplicates and reorders messages between servers, in the profiles `chaos` and
+    /// `swarm`. Use this for a protocol that was written for datagrams, or for any transport.
+    ///
+    /// # Panics
+    /// If the protocol [resumes](Protocol::RESUMES) sessions, which relies on counting messages.
+    pub fn unreliable_messages(mut self) -> Self {
+        assert!(
+            !P::RESUMES,
+            "unreliable messages for {}: expected a protocol without RESUMES",
+            P::WORD
+        );
+        self.faults.has_unreliable_messages = true;
         self
     }
 
@@ -110,7 +189,8 @@ impl<P: Protocol + 'static> Simulation<P> {
     }
 
     /// Sets how long servers may take to reach the states that [`eventually`](Self::eventually)
-    /// requires. The default is 4 seconds. Runs last correspondingly longer.
+    /// requires. The default is 4 seconds. Runs and some of their faults last correspondingly
+    /// longer, so set this if the protocol has long timeouts.
     pub fn recovery_time(mut self, time: Duration) -> Self {
         self.recovery_time = time;
         self
@@ -146,12 +226,14 @@ impl<P: Protocol + 'static> Simulation<P> {
     /// `check` receives its own state, the server's id and the event. The state starts at its
     /// default value in each run, and survives server crashes.
     pub fn on_event<S: Default + 'static>(
-        self,
+        mut self,
         name: &'static str,
         check: impl Fn(&mut S, u32, &P::Event) + Send + Sync + 'static,
     ) -> Self {
         let check = Arc::new(check);
-        self.observer(move |_| EventCheck::new(name, Arc::clone(&check)))
+        let new = move || Observed(EventCheck::new(name, Arc::clone(&check)));
+        self.checks.push(Arc::new(move |_| Box::new(new())));
+        self
     }
 
     /// Checks that the replies to clients are [linearizable](chatroom_sim::linearizability).
@@ -162,11 +244,13 @@ impl<P: Protocol + 'static> Simulation<P> {
     }
 
     /// Adds a checker that sees everything in a run, including messages, faults and disk writes.
-    /// `new` creates the checker for each run.
+    /// `new` creates the checker for each run. Most seeds are then simulated twice, since `new` gets a
+    /// plan that has all of the run's faults.
     pub fn observer<O: Observer<Node<P>> + 'static>(
         mut self,
         new: impl Fn(&Plan) -> O + Send + Sync + 'static,
     ) -> Self {
+        self.reads_plans = true;
         self.checks
             .push(Arc::new(move |plan| Box::new(Observed(new(plan)))));
         self
@@ -198,7 +282,7 @@ impl<P: Protocol + 'static> Simulation<P> {
             ..Config::new(args.host.0.into(), args.hosts.into())
         };
         for configure in &self.settings {
-            configure(&mut config);
+            configure(&mut config, Choice::seed(self.seed).on("settings"));
         }
         config
     }
@@ -232,8 +316,17 @@ impl<P: Protocol + 'static> Subject for Simulation<P> {
             }
             // No sweep tests a lone server, so a shrunk plan with one could fail for a new reason.
             None if plan.hosts < 2 => fault(0, "1 server: expected at least 2".to_owned()),
-            Some(_) | None => Ok((self.clone(), Checker::new(self, plan))),
+            Some(_) | None => {
+                self.faults.check_starts(plan)?;
+                let mut world = self.clone();
+                world.seed = plan.seed;
+                Ok((world, Checker::new(self, plan)))
+            }
         }
+    }
+
+    fn checks_trial_runs(&self) -> bool {
+        !self.reads_plans
     }
 
     fn options(&self) -> String {
@@ -254,6 +347,9 @@ impl<P: Protocol> Clone for Simulation<P> {
             describe: self.describe.clone(),
             servers: self.servers,
             recovery_time: self.recovery_time,
+            faults: self.faults,
+            seed: self.seed,
+            reads_plans: self.reads_plans,
             always: self.always.clone(),
             eventually: self.eventually.clone(),
             checks: self.checks.clone(),

@@ -1,7 +1,7 @@
 //! Runs a [`Simulation`] in a `#[test]`.
 
 use crate::Simulation;
-use crate::advice::{warn, warn_of_undecided};
+use crate::advice::{warn, warn_of_activity, warn_of_undecided};
 use chatroom_core::Protocol;
 use chatroom_sim::failure::Failure;
 use chatroom_sim::generate::Profile;
@@ -37,6 +37,8 @@ impl<P: Protocol + 'static> Simulation<P> {
             panic!("{failure}\n{}", save(self, failure.clone()));
         }
         warn_of_undecided(report.sometimes.get(UNDECIDED));
+        let activity = &report.sometimes.activity;
+        warn_of_activity(activity.weakened, activity.refusing);
         for case in report.sometimes.missing() {
             warn(format_args!("this case never occurred: {case}"));
         }

@@ -1,3 +1,5 @@
+mod faults;
+
 use super::*;
 use chatroom_sim::failure::Failure;
 use chatroom_sim::linearizability::{Linearizability, Model, Reply, Request};
@@ -241,6 +243,9 @@ fn liveness_is_demanded_only_of_a_majority_that_had_time_to_recover() {
     assert!(is_checked(&[(1, cut.clone()), (5, Change::Start(Host(2)))]));
     assert!(!is_checked(&[(7, Change::Start(Host(2)))]));
     assert!(!is_checked(&[(3, cut)]));
+    let [shrink, grow] = [2, 3].map(|size| Change::Resize(Host(0), size));
+    assert!(!is_checked(&[(1, shrink.clone())]));
+    assert!(is_checked(&[(1, shrink), (2, grow)]));
     assert!(!is_checked(&[(3, Change::Pause(Host(0)))]));
     assert!(!is_checked(&[(1, Change::Kill(Host(0), CrashMode::Fin))]));
 }

@@ -1,17 +1,19 @@
 //! What the clients of a [`Simulation`] send, and how long its runs last.
 
-use crate::simulation::{Request, Simulation};
+use crate::simulation::{FaultModel, Request, Simulation};
 use chatroom_core::{MASTERS, Protocol};
 use chatroom_machine::{Duration, ListenerId};
 use chatroom_sim::generate::{Commands, MS, PlanBuilder, Profile, generate, generate_for};
-use chatroom_sim::names::Host;
+use chatroom_sim::names::{Client, Host};
 use chatroom_sim::plan::{Change, Plan};
 use chatroom_sim::random::Choice;
 use std::cell::Cell;
 
 /// The client that connects after the faults have ended. Client 0 sends requests until then.
 const FINAL_CLIENT: u8 = 1;
-/// How many requests that client sends to each server.
+/// The first of the clients that leave without waiting for their replies.
+const IMPATIENT_CLIENTS: u8 = 2;
+/// How many requests the final client sends to each server.
 const FINAL_REQUESTS: u64 = 4;
 /// More than a client needs to connect, or to send a request.
 const CLIENT_DELAY: Duration = Duration::from_millis(100);
@@ -20,7 +22,9 @@ struct Workload {
     request: Request,
     next_id: Cell<u64>,
     has_volumes: bool,
+    can_resize: bool,
     recovery_time: Duration,
+    faults: FaultModel,
 }
 
 pub(crate) fn plan<P: Protocol>(simulation: &Simulation<P>, seed: u64, profile: Profile) -> Plan {
@@ -29,7 +33,9 @@ pub(crate) fn plan<P: Protocol>(simulation: &Simulation<P>, seed: u64, profile: 
         request: simulation.request.clone(),
         next_id: Cell::new(1),
         has_volumes: !P::VOLUMES.is_empty(),
+        can_resize: P::RESIZES,
         recovery_time,
+        faults: simulation.faults,
     };
     let mut plan = match simulation.servers {
         Some(count) => generate_for(count, seed, profile, setup),
@@ -61,6 +67,44 @@ impl Commands for Workload {
         self.has_volumes
     }
 
+    fn can_resize(&self) -> bool {
+        self.can_resize
+    }
+
+    fn tolerated_disk_losses(&self) -> u8 {
+        self.faults.lost_disks
+    }
+
+    fn tolerated_outages(&self) -> Option<u16> {
+        self.faults.most_down
+    }
+
+    fn tolerates_unreliable_messages(&self) -> bool {
+        self.faults.has_unreliable_messages
+    }
+
+    fn recovery_time(&self) -> Duration {
+        self.recovery_time
+    }
+
+    /// Adds clients that close their connection, or its sending side, with a request under way. The
+    /// later ones get the connection slots of the earlier ones.
+    fn add_crowd(&self, builder: &mut PlanBuilder<'_, Self>, host: Host, at: u64, choice: Choice) {
+        for number in IMPATIENT_CLIENTS..IMPATIENT_CLIENTS + 4 {
+            let choice = choice.at(number.into());
+            let client = Client { host, number };
+            let end = (at + choice.on("end").between(2 * MS, 40 * MS)).min(builder.heal);
+            let begin = end - choice.on("stay").between(MS, 2 * MS);
+            builder.open(host, number, begin);
+            builder.say(host, number, begin, self.burst(number, choice, 1));
+            if choice.on("reads on").chance(500) {
+                builder.push(end, Change::Finish(client));
+            } else {
+                builder.push(end, Change::Leave(client));
+            }
+        }
+    }
+
     fn add_requests(&self, builder: &mut PlanBuilder<'_, Self>, host: Host) {
         let choice = builder.choice.on("requests").at(host.0.into());
         for index in 0..choice.on("count").between(4, 24) {
@@ -69,11 +113,11 @@ impl Commands for Workload {
         }
     }
 
-    /// Sends these requests halfway through the recovery, when the servers are usually ready to carry
-    /// them out.
+    /// Sends these requests once the servers must have recovered, so that they have no reason to
+    /// refuse them.
     fn add_final_requests(&self, builder: &mut PlanBuilder<'_, Self>, host: Host) {
         let choice = builder.choice.on("final").at(host.0.into());
-        let at = builder.heal + 200 * MS + self.recovery_time.as_micros() / 2;
+        let at = builder.heal + 200 * MS + self.recovery_time.as_micros();
         let requests = self.burst(FINAL_CLIENT, choice, FINAL_REQUESTS);
         builder.open(host, FINAL_CLIENT, at);
         builder.say(host, FINAL_CLIENT, at + CLIENT_DELAY.as_micros(), requests);

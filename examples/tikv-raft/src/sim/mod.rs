@@ -24,6 +24,7 @@ pub(crate) struct Flags {
 pub(crate) fn simulation(Flags { broken }: Flags) -> Simulation<Breakable> {
     Simulation::<Breakable>::new(request)
         .configure(move |config| config.protocol = broken)
+        .unreliable_messages()
         .on_event("election-safety", election_safety)
         .on_event("state-machine-safety", state_machine_safety)
         .linearizable(model::checker())

@@ -1,0 +1,233 @@
+//! The faults that a simulation gets, with and without a fault model.
+
+use super::unique_tickets;
+use crate::*;
+use chatroom_sim::failure::Failure;
+use chatroom_sim::linearizability::{Linearizability, Model, Reply, Request};
+use chatroom_sim::plan::{Change, Plan};
+use chatroom_sim::subject::{AnySubject, Subject, sweep_seed};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+
+/// Stores two records for each request, and numbers its broadcasts. Once a peer has failed, it
+/// refuses all requests.
+#[derive(Default)]
+struct Probe {
+    setting: u64,
+    records: u64,
+    sent: u64,
+    /// The number of each peer's last message in this session.
+    heard: BTreeMap<u32, u64>,
+    is_in_order: bool,
+    has_given_up: bool,
+}
+
+impl Protocol for Probe {
+    const WORD: &'static str = "probe";
+    const VOLUMES: &'static [Volume] = &[Volume {
+        name: "pairs",
+        kind: VolumeKind::Log,
+    }];
+    type Event = NoEvent;
+    type Options = u64;
+    type Command<'a> = ();
+
+    fn new(config: &Config<u64>) -> Self {
+        Self {
+            setting: config.protocol,
+            is_in_order: true,
+            ..Self::default()
+        }
+    }
+
+    fn longest_command(_: &Limits) -> usize {
+        32
+    }
+
+    fn parse(_: &Limits, _: &str) -> Result<(), String> {
+        Ok(())
+    }
+
+    fn recovered(&mut self, _: VolumeId, _: u64, _: &[u8]) {
+        self.records += 1;
+    }
+
+    fn command(&mut self, cx: &mut Context<'_, NoEvent>, client: Conn, (): ()) {
+        cx.store(VolumeId(0), "first");
+        cx.store(VolumeId(0), "second");
+        self.sent += 1;
+        cx.broadcast(self.sent.to_string().as_bytes());
+        cx.reply(client, if self.has_given_up { b"no\n" } else { b"ok\n" });
+    }
+
+    fn message(
+        &mut self,
+        _: &mut Context<'_, NoEvent>,
+        peer: u32,
+        _: Conn,
+        body: &[u8],
+    ) -> Result<Receipt, CloseReason> {
+        let number = String::from_utf8_lossy(body).parse().unwrap();
+        let last = self.heard.insert(peer, number);
+        self.is_in_order &= last.is_none_or(|last| last + 1 == number);
+        Ok(Receipt::Kept)
+    }
+
+    fn peer_down(&mut self, _: &mut Context<'_, NoEvent>, peer: u32) {
+        self.heard.remove(&peer);
+        self.has_given_up = true;
+    }
+}
+
+fn probes() -> Simulation<Probe> {
+    Simulation::new(|id, _| id).servers(3)
+}
+
+fn first_failure<P: Protocol + 'static>(simulation: &Simulation<P>) -> Failure {
+    let (seed, seen) = simulation.first_violation(Profile::Swarm, 0..60).unwrap();
+    Failure::of_violation(simulation, seed, Profile::Swarm, seen, "")
+}
+
+#[test]
+fn a_crash_falls_between_two_records_only_if_the_plan_says_so() {
+    let simulation = probes().always("pairs", |cluster| {
+        assert!(cluster.servers().all(|(_, server)| server.records % 2 == 0));
+    });
+    let mut failure = first_failure(&simulation);
+    let report = failure.to_string();
+    assert!(
+        report.contains("dies before it has synced volume 0 (pairs) from record 0: first | second"),
+        "{report}"
+    );
+    failure.plan.notes.clear();
+    simulation.assert_plan_passes(&failure.plan.to_string());
+}
+
+#[test]
+fn faults_last_about_as_long_as_the_recovery_time() {
+    let longest_pause = |seconds: u64| {
+        let simulation = probes().recovery_time(Duration::from_millis(1_000 * seconds));
+        let mut longest = Duration::ZERO;
+        for seed in 0..40 {
+            let mut paused = BTreeMap::new();
+            for event in Subject::plan(&simulation, seed, Profile::Chaos).events {
+                if let Change::Pause(host) = event.change {
+                    paused.insert(host, event.at);
+                } else if let Change::Resume(host) = event.change
+                    && let Some(since) = paused.remove(&host)
+                {
+                    longest = longest.max(event.at.since(since));
+                }
+            }
+        }
+        longest.as_micros() / 1_000_000
+    };
+    assert!(longest_pause(4) < 5);
+    assert!((40..150).contains(&longest_pause(60)));
+}
+
+#[test]
+fn no_more_servers_are_down_than_the_limit_even_in_a_shrunk_plan() {
+    let at_least = |count| {
+        probes().always("enough", move |cluster| {
+            assert!(cluster.requests().is_empty() || cluster.servers().count() >= count);
+        })
+    };
+    assert!(at_least(2).first_violation(Profile::Chaos, 0..10).is_some());
+    let limited = at_least(2).at_most_down(1);
+    limited.assert_passes(Profile::Chaos, 0..20);
+
+    let shrunk = first_failure(&at_least(3).at_most_down(1)).plan;
+    limited.assert_plan_passes(&shrunk.to_string());
+}
+
+#[test]
+fn properties_are_checked_after_a_lost_disk_if_the_protocol_allows_one() {
+    let plan = first_failure(&unique_tickets().lost_disks(1))
+        .plan
+        .to_string();
+    assert!(plan.contains("lose-disk"), "{plan}");
+    unique_tickets().assert_plan_passes(&plan);
+}
+
+#[test]
+fn the_servers_of_a_run_share_their_settings() {
+    let seen = Arc::new(Mutex::new(BTreeSet::new()));
+    let collected = Arc::clone(&seen);
+    let simulation = probes()
+        .vary(|config, choice| config.protocol = choice.bits())
+        .always("collects", move |cluster| {
+            let settings = cluster.servers().map(|(_, server)| server.setting);
+            collected.lock().unwrap().extend(settings);
+        });
+    simulation.assert_passes(Profile::Crash, 0..3);
+    assert_eq!(seen.lock().unwrap().len(), 3);
+}
+
+#[test]
+fn messages_are_unreliable_only_on_request_and_their_faults_shrink() {
+    let reliable = probes().always("order", |cluster| {
+        assert!(cluster.servers().all(|(_, server)| server.is_in_order));
+    });
+    reliable.assert_passes(Profile::Swarm, 0..10);
+    let unreliable = reliable.clone().unreliable_messages();
+    let plan = first_failure(&unreliable).plan;
+    let text = plan.to_string();
+    assert_eq!(text.matches("-message ").count(), 1, "{text}");
+    assert_eq!(Plan::parse(text.as_bytes()), Ok(plan));
+}
+
+#[test]
+fn a_report_shows_a_lost_message() {
+    let simulation = probes().always("order", |cluster| {
+        assert!(cluster.servers().all(|(_, server)| server.is_in_order));
+    });
+    let plan = "chatroom-plan 1\nseed 1\nhosts 3\nend 2000000\nat 0 start 0\nat 0 start 1\n\
+                at 100000 open 0/0 1\nat 200000 say 0/0 \"a\\n\"\nat 250000 lose-message 0>1 0\n\
+                at 300000 say 0/0 \"b\\n\"\nat 400000 say 0/0 \"c\\n\"\n";
+    let plan = Plan::parse(plan.as_bytes()).unwrap();
+    let failure = Failure::of_plan(&simulation, &plan, Default::default(), "");
+    let report = failure.unwrap().unwrap().to_string();
+    assert!(report.contains("to server1, lost: probe 0 2"), "{report}");
+}
+
+#[test]
+fn servers_that_refuse_for_good_are_counted_and_can_violate_a_property() {
+    #[derive(Clone, PartialEq, Eq, Hash)]
+    struct Anything;
+
+    impl Model for Anything {
+        type Operation = ();
+        type Output = ();
+
+        fn apply(&mut self, (): &()) {}
+    }
+
+    let request = |line: &str| Request::Operation(line.into(), ());
+    let reply = |line: &str| match line {
+        "no" => Reply::Refused,
+        _ => Reply::Output(()),
+    };
+    let simulation = probes().linearizable(Linearizability::new(Anything, request, reply));
+    let strict = simulation.clone().eventually("progress", |cluster| {
+        let replies = cluster.replies_after_recovery();
+        assert!(replies.is_empty() || replies.iter().any(|reply| reply != "no"));
+    });
+    let mut refusing = 0;
+    for seed in 0..10 {
+        let verdict = sweep_seed(&simulation, seed, Profile::Swarm);
+        let has_failed = sweep_seed(&strict, seed, Profile::Swarm)
+            .violation
+            .is_some();
+        assert_eq!(verdict.sometimes.activity.refusing, u64::from(has_failed));
+        refusing += verdict.sometimes.activity.refusing;
+    }
+    assert!((1..10).contains(&refusing), "{refusing}");
+}
+
+#[test]
+fn some_clients_leave_or_close_their_sending_side() {
+    let plans = (0..10).map(|seed| AnySubject::plan(&probes(), seed, Profile::Chaos));
+    let text: String = plans.map(|plan| plan.to_string()).collect();
+    assert!(text.contains(" leave ") && text.contains(" finish "));
+}
