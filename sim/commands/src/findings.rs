@@ -47,7 +47,10 @@ pub(crate) fn listing(bugs: &[(&str, &str)]) -> Vec<String> {
             let finding = Finding::of(bug).expect("a test checks that the table has every bug");
             let advice = match finding.seed {
                 None => "[few seeds expose it]".into(),
-                Some(_) if finding.options.is_empty() => String::new(),
+                // `--broken` selects the store by itself.
+                Some(_) if matches!(finding.options[..], [] | ["--protocol", "kv"]) => {
+                    String::new()
+                }
                 Some(_) => format!("[sweep with {}]", finding.options.join(" ")),
             };
             let properties = finding.properties.join(",");

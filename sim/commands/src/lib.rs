@@ -38,6 +38,7 @@ use chatroom_worlds::chat::broken::Defect;
 use chatroom_worlds::{agents, chain, commit, paxos};
 use clap::{Args, Subcommand, ValueEnum};
 use explore::Explore;
+use findings::Finding;
 use script::Script;
 use std::path::Path;
 #[cfg(unix)]
@@ -269,6 +270,17 @@ impl InjectedBug {
             Self::Paxos(_) => Protocol::Served(Choice::Paxos),
         }
     }
+
+    /// Returns the protocol that `--broken` selects by itself: one that can show the bug.
+    fn default_protocol(self) -> Protocol {
+        if let Self::Paxos(bug) = self
+            && Finding::of(bug.name())
+                .is_some_and(|finding| finding.options == ["--protocol", "kv"])
+        {
+            return Protocol::Served(Choice::Kv);
+        }
+        self.protocol()
+    }
 }
 
 impl ServerOptions {
@@ -290,7 +302,9 @@ impl ServerOptions {
             return Ok(options);
         }
         let chosen = self.protocol.is_some() || self.order.is_some();
-        if chosen || self.commit.is_some() || self.broken.is_some() {
+        // A bug of Paxos does not say on which of its services the plan ran.
+        let implies_protocol = !matches!(self.broken, None | Some(InjectedBug::Paxos(_)));
+        if chosen || self.commit.is_some() || implies_protocol {
             return Ok(options);
         }
         // An unreadable or invalid plan is reported later, by the command that runs it.
@@ -319,6 +333,10 @@ impl ServerOptions {
                     ));
                 }
             }
+        }
+        if self.broken.is_some() {
+            let is_service = options.protocol().is_ok();
+            return Ok(if is_service { options } else { self.clone() });
         }
         if let Some(name) = plan.notes.get("broken") {
             let expected = "a name that `chatroom sim broken` lists";
@@ -374,7 +392,10 @@ impl ServerOptions {
                 "leave --protocol and --order out, or see `chatroom sim broken`",
             )),
             (Some(chosen), _) => Ok(chosen),
-            (None, broken) => Ok(broken.unwrap_or(Protocol::Served(Choice::Chat))),
+            (None, _) => Ok(self.broken.map_or(
+                Protocol::Served(Choice::Chat),
+                InjectedBug::default_protocol,
+            )),
         }
     }
 }

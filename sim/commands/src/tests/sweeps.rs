@@ -40,6 +40,49 @@ fn every_protocol_passes_a_small_sweep() {
 }
 
 #[test]
+fn checking_a_trial_run_is_like_checking_its_plan() {
+    for (options, _) in PROTOCOLS {
+        let subject = Setup::new(options).servers.subject().unwrap();
+        for seed in 0..2 {
+            let swept = sweep_seed(&*subject, seed, Profile::Crash);
+            let plan = subject.plan(seed, Profile::Crash);
+            let replayed = subject.verdict(&plan).unwrap();
+            assert_eq!(swept.events, replayed.events, "{options:?}, seed {seed}");
+            assert_eq!(swept.sometimes.activity, replayed.sometimes.activity);
+        }
+    }
+}
+
+#[test]
+fn an_injected_bug_selects_a_protocol_that_can_show_it() {
+    for (bug, protocol) in [
+        ("lease-trusted", "kv"),
+        ("read-unconfirmed", "kv"),
+        ("ack-early", "paxos"),
+    ] {
+        let subject = Setup::new(&["--broken", bug]).servers.subject().unwrap();
+        assert_eq!(
+            subject.options(),
+            format!(" --protocol {protocol} --broken {bug}")
+        );
+    }
+}
+
+#[test]
+fn a_plan_says_on_which_service_a_bug_of_paxos_runs() {
+    let path = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../classic/tests/kv/read-locally.plan"
+    );
+    let given = Setup::new(&["--broken", "read-locally"]).servers;
+    let options = given.or_of_plan(path.as_ref()).unwrap();
+    assert_eq!(
+        options.subject().unwrap().options(),
+        " --protocol kv --broken read-locally"
+    );
+}
+
+#[test]
 fn the_sweep_has_every_protocol() {
     let swept = PROTOCOLS.map(|(options, _)| Setup::new(options).servers.protocol().unwrap());
     for protocol in Protocol::all() {
