@@ -38,6 +38,8 @@ class Step:
     needs: str = ""
     # Debian's packages, separated by spaces.
     packages: str = ""
+    # Whether the step runs only if the command line names it.
+    is_on_request: bool = False
 
 
 GATE, RELEASE = Tier
@@ -95,6 +97,8 @@ STEPS = [
          "tools/bench/detection.py --first 0 --jobs 2 --max-misses 3 --max-seeds 8000; "
          "tools/bench/detection.py --first 0 --jobs 2 --max-misses 1 --max-seeds 2500 "
          "--program target/debug/examples/raft --table examples/raft/findings.txt", needs="build suites-build"),
+    # It takes longer than the rest of the tier, so it has a workflow of its own.
+    Step("hunt", RELEASE, SWEEPS, ".ci/hunt", needs="build", is_on_request=True),
     Step("programs", RELEASE, SWEEPS,
          "PROGRAM_SEEDS=0..10000 cargo test --workspace --locked --test sdk many_programs -- --ignored --nocapture",
          needs="suites-build"),

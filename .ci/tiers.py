@@ -178,7 +178,8 @@ def choose(tier: Tier, arguments: list[str]) -> tuple[list[Step], bool]:
     options = parser.parse_args(arguments)
     if unknown := set(options.steps) - {step.name for step in STEPS}:
         parser.error(f"there is no step {min(unknown)}: --help names them")
-    return with_needs(STEPS, set(options.steps or names[tier])), options.keep_going
+    usual = [step.name for step in STEPS if step.tier is tier and not step.is_on_request]
+    return with_needs(STEPS, set(options.steps or usual)), options.keep_going
 
 
 def main() -> int:

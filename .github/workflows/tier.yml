@@ -8,6 +8,10 @@ on:
         description: The tier's script
         type: string
         required: true
+      steps:
+        description: The steps to run; by default the tier's usual ones
+        type: string
+        default: ""
 
 jobs:
   run:
@@ -44,4 +48,5 @@ jobs:
       - name: Run ${{ inputs.script }}
         env:
           SCRIPT: ${{ inputs.script }}
-        run: '"$SCRIPT" --keep-going'
+          STEPS: ${{ inputs.steps }}
+        run: echo "$STEPS" | xargs "$SCRIPT" --keep-going

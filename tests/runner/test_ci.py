@@ -24,7 +24,9 @@ class Table(unittest.TestCase):
     def test_the_two_tiers_have_every_step(self):
         gate, _ = tiers.choose(GATE, [])
         release, _ = tiers.choose(RELEASE, [])
-        self.assertCountEqual(set(names(gate + release)), names(STEPS))
+        hunt, _ = tiers.choose(RELEASE, ["hunt"])
+        self.assertNotIn("hunt", names(release))
+        self.assertCountEqual(set(names(gate + release + hunt)), names(STEPS))
         self.assertEqual({step.tier for step in gate}, {GATE})
 
     def test_a_step_needs_only_earlier_ones(self):
