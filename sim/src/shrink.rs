@@ -31,11 +31,11 @@ pub struct Budget {
 
 impl Default for Budget {
     /// 20,000 runs. [`shrink_plan`](crate::subject::shrink_plan) also limits the simulated events of
-    /// this budget, so the limit of ten minutes ends only a search whose handlers are very slow.
+    /// this budget, so the limit of 45 seconds ends only a search whose handlers are very slow.
     fn default() -> Self {
         Self {
             runs: 20_000,
-            time: StdDuration::from_secs(600),
+            time: StdDuration::from_secs(45),
         }
     }
 }
