@@ -1,5 +1,6 @@
 """What must be true of the shop. Run `chatroom test webshop/main.py`, or `pytest`."""
 
+import os
 import random
 import uuid
 from datetime import timedelta
@@ -11,6 +12,9 @@ from . import main
 from .orders import Order
 from .reports import Sales
 from .stock import PRICES, Stock
+from .users import User
+
+os.environ.setdefault("SHOP_SECRET", "for tests")
 
 
 @testing.mock("webshop.payments.post")
@@ -49,6 +53,18 @@ async def large_orders_expire(client: testing.Session) -> None:
     # A refusal ends the session.
     await (order.decide(True) if random.random() < 0.7 else order.cancel())
     assert days < 3
+
+
+@testing.workload
+async def visitors_log_in(client: testing.Session) -> None:
+    # In place of the hook, which passes the password's hash as the caller.
+    user = client.get(User, uuid.uuid4().hex[:6], caller="0" * 128)
+    await user.login(**await user.challenge())
+
+
+@testing.workload
+def manager(client: testing.Client) -> None:
+    client.get(Sales, "all").last_week()
 
 
 @testing.at_rest

@@ -91,7 +91,7 @@ class Reach(unittest.TestCase):
             options = ("--old=old.py", *options)
         done = subprocess.run(
             [program(), "test", "new.py", "--from=app.backup", "--horizon=2d", f"--seeds={seeds}", "--jobs=1",
-             "--deny-warnings", "--accept=shapes-left-out", *options],
+             "--deny-warnings", "--accept=shapes-left-out", "--accept=handler-never-succeeds", *options],
             cwd=self.app.folder, env={**ENVIRONMENT, "COLUMNS": "1000"}, text=True, stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT, timeout=4 * TIMEOUT, check=False)
         self.assertEqual(done.returncode, status, done.stdout)

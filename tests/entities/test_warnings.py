@@ -164,7 +164,7 @@ class Warnings(unittest.TestCase):
             class Safe:
                 def open(self, ctx, code: Code) -> None: ...
         """
-        workload = '\ntesting.workload(lambda client: client.get(Lamp, "a").keep())'
+        workload = "\ntesting.workload(lambda client: client.generate(Lamp))"
         self.expect(["old-code-not-called:Safe.open"], LAMP + workload, old=LAMP + textwrap.dedent(gone))
 
     def test_seeds_in_which_the_new_code_never_runs(self) -> None:
@@ -203,7 +203,7 @@ class Warnings(unittest.TestCase):
             app.chatroom("entity", "call", "Shelf", "all", "fill", f'{{"row": {row}}}').check_returncode()
         app.chatroom("backup", self.folder / "app.backup").check_returncode()
         app.stop()
-        self.expect(["large-entity:Shelf"], shelf, "--from=app.backup", seeds=1)
+        self.expect(["large-entity:Shelf", "handler-never-succeeds:Shelf.fill"], shelf, "--from=app.backup", seeds=1)
 
     @unittest.skipUnless(find_spec("pydantic"), "pydantic is not installed")
     def test_a_switch_to_validating_only_input(self) -> None:

@@ -227,6 +227,14 @@ impl Summary {
         }
     }
 
+    /// Returns the names of the new version's handlers and tasks.
+    fn handlers(&self) -> impl Iterator<Item = &str> {
+        let coverage = self.coverage.as_ref();
+        let reported = coverage.and_then(|coverage| coverage.handlers.as_ref());
+        let names = reported.unwrap_or(&self.declared);
+        names.iter().map(String::as_str)
+    }
+
     const fn place(&self) -> &'static str {
         if self.old_runs.is_some() {
             " in the new code"
@@ -303,12 +311,9 @@ impl Summary {
             }
         };
         let coverage = self.coverage.as_ref();
-        let handlers = coverage.and_then(|coverage| coverage.handlers.as_ref());
-        let handlers = handlers
-            .unwrap_or(&self.declared)
-            .iter()
-            .map(String::as_str);
-        let idle = handlers.filter(|name| !self.endings.contains_key(*name));
+        let idle = self
+            .handlers()
+            .filter(|name| !self.endings.contains_key(*name));
         if self.has_seeds {
             list(&format!("never ran{}", self.place()), idle.collect(), "");
         }

@@ -1,6 +1,6 @@
 //! Gathers a summary's warnings and notes, and sets apart the warnings that the user has accepted.
 
-use super::Summary;
+use super::{Ending, Summary};
 use crate::user::columns::wrap;
 use crate::user::warning::{Acceptance, Name, Warning};
 use std::collections::BTreeSet;
@@ -69,10 +69,7 @@ impl Summary {
     fn all_warnings(&self) -> BTreeSet<Warning> {
         // A run may confirm a failure with a warning instead of a violation.
         let is_confirmed = |warning: &Warning| {
-            warning.name() == Name::FailureNotConfirmed
-                && self.warnings.iter().any(|other| {
-                    CONFIRMATIONS.contains(&other.name()) && other.subject() == warning.subject()
-                })
+            warning.name() == Name::FailureNotConfirmed && self.has_failed(warning.subject())
         };
         let own = self
             .warnings
@@ -96,6 +93,8 @@ impl Summary {
         if self.has_seeds && self.old_runs.is_some() && self.runs().1 == 0 {
             let text = "no handler or task of the new code ran: run more seeds";
             warnings.insert(Warning::new(Name::NewCodeNotRun, "", text));
+        } else if self.has_seeds && (self.old_runs.is_some() || self.backup.is_some()) {
+            warnings.extend(self.handlers().filter_map(|name| self.unjudged(name)));
         }
         if self.has_rested == Some(false) {
             let text = format!(
@@ -105,6 +104,34 @@ impl Summary {
             warnings.insert(Warning::new(Name::InvariantNotEvaluated, "at_rest", text));
         }
         warnings
+    }
+
+    /// Returns a warning if a handler or task has never succeeded in a rehearsal. The code that it
+    /// did not reach may fail on the stored data.
+    fn unjudged(&self, name: &str) -> Option<Warning> {
+        let (outcome, remedy) = match self.endings.get(name) {
+            Some(endings) if endings.contains(&Ending::Success) => return None,
+            Some(endings) if endings.contains(&Ending::Failure) => {
+                ("never succeeded", "lets it succeed")
+            }
+            Some(_) => ("was refused every time", "lets it succeed"),
+            None => ("never ran", "reaches it"),
+        };
+        let place = self.place();
+        let text = format!("{outcome}{place}: add a workload that {remedy}, or run more seeds");
+        let Some(task) = name.strip_prefix("task ") else {
+            let text = format!("{name} {text}");
+            return Some(Warning::new(Name::HandlerNeverSucceeds, name, text));
+        };
+        // A task that raises an exception has a warning that quotes it.
+        let text = format!("the task {task} {text}");
+        (!self.has_failed(task)).then(|| Warning::new(Name::TaskNeverSucceeds, task, text))
+    }
+
+    /// Returns whether a warning tells of a failure of `subject` in a simulated run.
+    fn has_failed(&self, subject: &str) -> bool {
+        let mut warnings = self.warnings.iter();
+        warnings.any(|other| CONFIRMATIONS.contains(&other.name()) && other.subject() == subject)
     }
 
     /// Returns the lines of a report that follow the facts.
