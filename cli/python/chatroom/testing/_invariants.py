@@ -20,6 +20,7 @@ from ._outside import Outside
 from ._renames import Renames
 from ._services import TRAFFIC
 from ._session import SESSIONS
+from ._stored import write_back
 from ._suite import Function
 from ._versions import Version
 from ._warnings import Warnings
@@ -34,10 +35,11 @@ _POSITION = r"\[.*?]"
 class Invariants:
     """Evaluates the invariants of one run, and counts how often."""
 
-    def __init__(self, outside: Outside, warnings: Warnings, old: Version | None) -> None:
+    def __init__(self, outside: Outside, warnings: Warnings, old: Version | None, *, is_rehearsal: bool) -> None:
         self._outside = outside
         self._warnings = warnings
         self._old = old
+        self._is_rehearsal = is_rehearsal
         self._renames = Renames(old)
         self._evaluations: collections.Counter[Function] = collections.Counter()
 
@@ -48,11 +50,14 @@ class Invariants:
         if kind is None:
             return TRAFFIC.attempt.report(version.suite.accepted) if type_name == _NO_TYPE else "holds"
         unknown: Unknown = {}
+        failure = "is unreadable"
         try:
             instance = read_state(kind, state, unknown)
+            failure = "can't be stored again"
+            generated = write_back(kind, state, instance, unknown) if self._is_rehearsal else []
         except BaseException as error:  # noqa: BLE001 (the application's `upgrade` may raise anything)
             name = "no-network" if isinstance(error, NetworkUse) else "servable"
-            return violated(name, f"the state of {type_name}({key!r}) is unreadable: {explain(error)}")
+            return violated(name, f"the state of {type_name}({key!r}) {failure}: {explain(error)}")
         warnings = self._renames.warnings(kind, state, instance, unknown) if unknown or kind.maps else []
         if kind.mode.is_exact and self._is_switching(type_name):
             warnings += _unvalidated(kind, instance)
@@ -66,6 +71,8 @@ class Invariants:
                 # An invariant may have changed it.
                 instance = None
         if version is not self._old:
+            for warning in generated:
+                self._warnings.add(warning)
             warnings += self._warnings.take_unsent()
         return "holds\t" + json.dumps([warning.encode() for warning in warnings]) if warnings else "holds"
 

@@ -37,6 +37,7 @@ from ._outside import Outside
 from ._services import TRAFFIC
 from ._session import SESSIONS
 from ._sqlite import CONNECTIONS
+from ._stored import check_task
 from ._threads import HANDLERS, name_threads, stay_on_importing_thread
 from ._versions import Version
 from ._warnings import Warnings
@@ -129,10 +130,11 @@ def _flush_output() -> None:
 
 
 def _answer_all(new: Version, simulator: _Simulator) -> None:
-    old = None
+    old, is_rehearsal = None, False
     for line in simulator.lines:
         verb, _, value = line.partition("\t")
         if verb in ("old", "isolate"):
+            is_rehearsal = True
             # A rehearsal must not go on without some of its mocks or invariants.
             new.run(load_tests, new.file)
         if verb == "load":
@@ -152,7 +154,7 @@ def _answer_all(new: Version, simulator: _Simulator) -> None:
     new.activate()
     _check_declarations(new)
     warnings = Warnings([*outside.warnings, *_unloaded_files(new, old)])
-    current = _Run(new, old, simulator, "0", outside, warnings)
+    current = _Run(new, old, simulator, "0", outside, warnings, is_rehearsal=is_rehearsal)
     suites = [new.suite] if old is None else [new.suite, old.suite]
     CONNECTIONS.are_shared = any(suite.declarations for suite in suites)
     if any(suite.mocks for suite in suites):
@@ -169,7 +171,7 @@ def _answer_all(new: Version, simulator: _Simulator) -> None:
             if current.refusal is not None:
                 sys.exit(current.refusal)
             DEBUGGER.begin_run(simulator.ask, *message.split("\t")[2:3])
-            current = _Run(new, old, simulator, message.split("\t")[1], outside, warnings)
+            current = _Run(new, old, simulator, message.split("\t")[1], outside, warnings, is_rehearsal=is_rehearsal)
             simulator.send("ready\tforked" if FORKS.is_forked else "ready")
         elif message == "restart":
             FORKS.restart()
@@ -249,6 +251,8 @@ class _Run(Host):
         run_seed: str,
         outside: Outside,
         warnings: Warnings,
+        *,
+        is_rehearsal: bool,
     ) -> None:
         super().__init__(new.code)
         self._new = new
@@ -258,7 +262,8 @@ class _Run(Host):
         self._simulator = simulator
         self._seed = run_seed
         self._warnings = warnings
-        self._invariants = Invariants(outside, self._warnings, old)
+        self._is_rehearsal = is_rehearsal
+        self._invariants = Invariants(outside, self._warnings, old, is_rehearsal=is_rehearsal)
         # How often each call was given up, by its id, and the types and names of the handlers that no longer are.
         self._lapses: collections.Counter[str] = collections.Counter()
         self._slow_handlers: set[tuple[str, str]] = set()
@@ -319,6 +324,8 @@ class _Run(Host):
         return violation
 
     def _run_task(self, host: Host, task: protocol.Task) -> str:
+        if self._is_rehearsal and self._version is self._new and task.origin == protocol.BACKGROUND_TASK:
+            self._check_arguments(task)
         # Randomness that depended on other calls, as the id does, would change when the shrinker removes them.
         call = f"{task.type}\t{task.owner or task.key}\t{task.handler}\t{task.arguments}"
         self._attempts[call] += 1
@@ -351,6 +358,11 @@ class _Run(Host):
             # Old code may leave to the new code what it does not understand. If that never comes, the call is stuck.
             self._violation = earlier
         return answer
+
+    def _check_arguments(self, task: protocol.Task) -> None:
+        if function := self.code.tasks.get(task.handler):
+            for warning in check_task(task.handler, function.signature, task.arguments):
+                self._warnings.add(warning)
 
     def _note_lapse(self, task: protocol.Task) -> None:
         """Exempts a handler that is always late from a call timeout that is only a guess. A rehearsal stays strict."""

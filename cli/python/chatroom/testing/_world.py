@@ -153,10 +153,15 @@ class World(Snapshot):
 
 
 def read_state(kind: EntityType, state: str, unknown: Unknown = None) -> Any:
-    """Reads a state as a call would, but leaves no trace on the mocks that an `upgrade` or a default calls."""
+    """Reads a state as a call would."""
+    return inspecting(kind.load, state, unknown, has_items=True)
+
+
+def inspecting(convert: Callable[..., T], *args: Any, **kwargs: Any) -> T:
+    """Reads or writes data, but leaves no trace on the mocks that an `upgrade`, a default or a validator calls."""
     TRAFFIC.activity = Activity.READING
     try:
-        return contextvars.Context().run(kind.load, state, unknown, has_items=True)
+        return contextvars.Context().run(convert, *args, **kwargs)
     finally:
         TRAFFIC.activity = Activity.TESTS
 

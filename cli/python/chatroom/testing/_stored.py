@@ -1,0 +1,113 @@
+"""Checks in a rehearsal that stored data can be written back, and that all its readers see the same values."""
+
+from __future__ import annotations
+
+import functools
+from collections import deque
+from collections.abc import Callable, Iterator, Mapping
+from datetime import timedelta
+from typing import Any
+
+from .._entities import protocol, wire
+from .._entities.codec import Unknown, changes, difference
+from .._entities.codec.parts import layout_of
+from .._entities.codec.scalars import SCALARS
+from .._entities.definition import EntityType
+from .._entities.signature import Signature
+from .._entities.warning import NamedWarning
+from ._isolation import CLOCK, NetworkUse
+from ._world import inspecting, read_state
+
+# The second reader's clock is ahead in every unit, since a default such as `date.today` is constant all day.
+_LATER = timedelta(days=400, hours=1, minutes=1, seconds=1).total_seconds()
+
+
+def write_back(kind: EntityType, state: str, instance: object, unknown: Unknown) -> list[NamedWarning]:
+    """Writes a state that was just read, as a call would, and reads it again. Raises if either fails."""
+    written = inspecting(_dump, kind, instance, unknown)
+    if written == state:
+        return []
+
+    def read(text: str) -> dict[str, Any]:
+        return dict(vars(read_state(kind, text)))
+
+    reread = read(written)
+    fields = _varying(vars(instance), read, state)
+    if fields:
+        # What a validator computes anew at each read is no default: storing it does not make it stable.
+        fields -= _varying(reread, read, written)
+    remedy = "give it a constant default, or derive it from the stored data in an `upgrade`"
+    return [
+        NamedWarning(
+            "generated-default",
+            f"{kind.name}.{field}",
+            f"each read of a stored {kind.name} generates another {field}, until a call stores one: {remedy}",
+        )
+        for field in sorted(fields)
+    ]
+
+
+def check_task(name: str, signature: Signature, arguments: str) -> list[NamedWarning]:
+    """Finds the arguments that differ between a task's attempts. A handler's don't matter, since only one run counts."""
+    read = functools.partial(inspecting, signature.load_passed)
+    try:
+        first = read(arguments)
+        fields = _varying(first, read, arguments)
+        if fields:
+            written = inspecting(signature.dump_arguments, (), first)
+            fields -= _varying(read(written), read, written)
+    except (Exception, NetworkUse):  # noqa: BLE001 (the attempt itself reports arguments that it can't read)
+        return []
+    remedy = "give it a constant default until the pending tasks have ended"
+    return [
+        NamedWarning(
+            "generated-default", f"{name}.{field}", f"each attempt of the task {name} gets another {field}: {remedy}"
+        )
+        for field in sorted(fields)
+    ]
+
+
+def _dump(kind: EntityType, instance: object, unknown: Unknown) -> str:
+    """Returns a state with the items of its maps, spelled as the simulator spells it."""
+    state = kind.dump(instance, unknown)
+    if not kind.maps:
+        return state
+    items: dict[str, list[str]] = {name: [] for name in kind.maps}
+    for put in kind.map_changes(instance):
+        assert isinstance(put, protocol.Put)
+        items[put.map].append(f"{wire.dumps(put.key, put.map)}:{put.value}")
+    members = [state[1:-1], *(f'"{name}":{{{",".join(own)}}}' for name, own in items.items())]
+    return "{" + ",".join(filter(None, members)) + "}"
+
+
+def _varying(first: dict[str, Any], read: Callable[[str], dict[str, Any]], text: str) -> set[str]:
+    """Returns the fields in which `first`, which was read from `text`, differs from what a later reader gets."""
+    epoch, report = CLOCK.epoch, changes.report
+    # The date is made up, so nothing that a validator makes of it is a finding.
+    CLOCK.epoch, changes.report = epoch + _LATER, lambda _: None
+    try:
+        second = read(text)
+    except (Exception, NetworkUse):  # noqa: BLE001 (the application's `upgrade` may raise anything)
+        return set()
+    finally:
+        CLOCK.epoch, changes.report = epoch, report
+    return {field for name, value in first.items() for field in _differing(value, second.get(name), name)}
+
+
+def _differing(first: Any, second: Any, field: str) -> Iterator[str]:
+    """Yields the innermost fields, as `Class.field`, in which two values of `field` differ."""
+    cls = type(first)
+    if cls in SCALARS and first == second:
+        return
+    layout = layout_of(cls)
+    if cls is type(second) and (names := layout.keys if layout else getattr(cls, "_fields", ())):
+        for name in names:
+            yield from _differing(getattr(first, name, None), getattr(second, name, None), f"{cls.__name__}.{name}")
+    elif cls is type(second) and isinstance(first, Mapping) and first.keys() == second.keys():
+        for key in first:
+            yield from _differing(first[key], second[key], field)
+    elif cls is type(second) and isinstance(first, (list, tuple, deque)) and len(first) == len(second):
+        for pair in zip(first, second):
+            yield from _differing(*pair, field)
+    elif difference(first, second):
+        yield field

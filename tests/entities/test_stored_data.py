@@ -1,0 +1,140 @@
+"""A rehearsal writes each stored state back and reads it again, and warns of the handlers that it could not judge."""
+
+import re
+import subprocess
+import unittest
+from importlib.util import find_spec
+
+from tests.support import ENVIRONMENT, program
+from tests.support.entities import TIMEOUT, App
+
+# Each comment marks where a deploy adds a field.
+CLINIC = """\
+import random, time, uuid
+from dataclasses import dataclass, field
+from datetime import date
+
+import chatroom
+from chatroom import testing
+from pydantic import BaseModel, Field, PrivateAttr
+
+@dataclass
+class Dose:
+    grams: int = 1
+    # Dose
+
+class Visit(BaseModel):
+    doses: dict[str, tuple[Dose, ...]]
+    # Visit
+
+class Scan(BaseModel):
+    size: int = 1
+    # Scan
+
+@dataclass
+class Letter:
+    text: str = "due"
+    # Letter
+
+@chatroom.task
+def post(task, letter: Letter) -> None: ...
+
+@chatroom.entity(validate="always")
+class Patient:
+    visits: list[Visit] = []
+    scans: chatroom.Map[Scan] = chatroom.Map()
+    # Patient
+
+    def admit(self, ctx) -> None:
+        self.visits = [Visit(doses={"day": (Dose(),)})]
+        self.scans["arm"] = Scan()
+        ctx.start(post, delay=3600)(Letter())
+
+@chatroom.entity
+class Desk:
+    rings: int = 0
+
+    def ring(self, ctx) -> None:
+        self.rings += 1
+"""
+MODES = ("always", "input")
+ONLY_RINGS = 'testing.workload(lambda client: client.get(Desk, "front").ring())'
+
+
+@unittest.skipUnless(find_spec("pydantic"), "pydantic is not installed")
+class Rehearsal(unittest.TestCase):
+    app: App
+
+    @classmethod
+    def setUpClass(cls) -> None:
+        app = cls.app = App(cls, CLINIC)
+        app.chatroom("entity", "call", "Patient", "ann", "admit").check_returncode()
+        app.chatroom("backup", "app.backup").check_returncode()
+        app.stop()
+
+    def run_test(self, *options: str, mode: str = "always", more: str = "", **added: str) -> tuple[int, str]:
+        """Tests the clinic with lines added to its classes, and `more` at its end."""
+        code = CLINIC.replace('"always"', repr(mode)) + more
+        for name, lines in added.items():
+            code = code.replace(f"# {name}", lines.replace("\n", "\n    "))
+        (self.app.folder / "new.py").write_text(code)
+        done = subprocess.run(
+            [program(), "test", "new.py", "--seeds=4", "--jobs=1", *options], cwd=self.app.folder, text=True,
+            env={**ENVIRONMENT, "COLUMNS": "1000"}, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
+            timeout=4 * TIMEOUT, check=False)
+        return done.returncode, done.stdout
+
+    def warnings(self, *options: str, **edits: str) -> set[str]:
+        status, said = self.run_test(*options, **edits)
+        self.assertEqual(status, 0, said)
+        return set(re.findall("to accept it: --accept (.*)", said))
+
+    def test_generated_defaults_are_named_at_any_depth(self) -> None:
+        added = {
+            "Patient": "since: date = field(default_factory=date.today)",
+            "Visit": "room: int = Field(default_factory=lambda: random.randrange(1000))",
+            "Dose": "given: float = field(default_factory=time.time)",
+            "Scan": "id: uuid.UUID = Field(default_factory=uuid.uuid4)",
+            "Letter": "key: uuid.UUID = field(default_factory=uuid.uuid4)",
+        }
+        fields = ["Patient.since", "Patient.Visit.room", "Patient.Dose.given", "Patient.Scan.id", "post.Letter.key"]
+        for mode in MODES:
+            for option in ("--from=app.backup", "--old=app.py"):
+                with self.subTest(mode=mode, option=option):
+                    self.assertEqual(self.warnings(option, mode=mode, **added), {f"generated-default:{name}" for name in fields})
+
+    def test_a_default_that_all_readers_agree_on_gets_no_warning(self) -> None:
+        added = {
+            "Patient": "ward: uuid.UUID = field(default_factory=lambda: uuid.uuid5(uuid.NAMESPACE_DNS, 'ward'))",
+            "Visit": "notes: list[str] = Field(default_factory=list)",
+            "Dose": "limit: float = 2.5",
+            "Letter": "copies: int = 1",
+        }
+        for mode in MODES:
+            with self.subTest(mode):
+                self.assertEqual(self.warnings("--from=app.backup", "--old=app.py", mode=mode, **added), set())
+
+    def test_a_field_that_each_read_computes_is_no_generated_default(self) -> None:
+        computed = "year: int = 0\ndef __post_init__(self): self.year = date.today().year"
+        self.assertNotIn("generated-default", str(self.warnings("--from=app.backup", Dose=computed, Letter=computed)))
+
+    def test_a_state_that_cannot_be_stored_again_fails_without_any_call(self) -> None:
+        private = "_seen: object = PrivateAttr()\ndef model_post_init(self, _): self._seen = object()"
+        for cls in ("Visit", "Scan"):
+            with self.subTest(cls):
+                status, said = self.run_test("--from=app.backup", mode="input", more=ONLY_RINGS, **{cls: private})
+                self.assertEqual(status, 1, said)
+                self.assertRegex(said, r"violates servable: the state of Patient\('ann'\) .*_seen")
+
+    def test_a_handler_that_never_succeeds_is_not_judged(self) -> None:
+        handlers = "def purge(self, ctx): raise chatroom.Refused('staff only')\n@chatroom.internal\ndef idle(self, ctx): ..."
+        expected = {"handler-never-succeeds:Patient.purge", "handler-never-succeeds:Patient.idle"}
+        for option in ("--from=app.backup", "--old=app.py"):
+            with self.subTest(option):
+                self.assertEqual(self.warnings(option, Patient=handlers), expected)
+        self.assertEqual(self.warnings(Patient=handlers), set(), "only a rehearsal warns")
+
+    def test_code_that_no_workload_reaches_is_not_judged_unless_pending_work_does(self) -> None:
+        uncalled = {"handler-never-succeeds:Patient.admit"}
+        self.assertEqual(self.warnings("--from=app.backup", more=ONLY_RINGS), uncalled)
+        self.assertEqual(self.warnings("--old=app.py", more=ONLY_RINGS), {*uncalled, "task-never-succeeds:post"})
