@@ -20,6 +20,10 @@ CODE = """
         def write_later(self, ctx, size: int) -> None:
             ctx.after(1).write("z", size)
 
+        def spread(self, ctx, keys: list[str], size: int) -> None:
+            for key in keys:
+                ctx.send(Page, key).write_later(size)
+
         def read(self, ctx) -> str:
             return self.text
 
@@ -90,12 +94,16 @@ class FillingDisks(unittest.TestCase):
         self.assertEqual(self.app.post(f"/Page/{key}/read"), (200, "b" * SIZE))
 
     def test_accepted_work_waits_for_room(self):
-        keys = [f"later{number}" for number in range(80)]
-        for key in keys:
-            self.assertEqual(self.app.post(f"/Page/{key}/write_later", {"size": SIZE})[0], 200)
+        # One call has all the work accepted before any of it fills the disks, which cannot hold it twice.
+        keys = [f"later{number}" for number in range(120)]
+        self.assertEqual(self.app.post("/Page/all/spread", {"keys": keys, "size": SIZE})[0], 200)
         self.app.wait_for("writes are refused for lack of disk space")
-        status, body = self.app.post("/Page/new/first", headers={"Prefer": "respond-async"})
-        self.assertEqual(body["code"], "full", status)
+        # The warning is about writes of ordinary size, so a small call fits for a little longer.
+        until(lambda: self.app.post("/Page/new/first", headers={"Prefer": "respond-async"})[1].get("code") == "full",
+              "a call that does not wait is refused")
+        # Some of the work waits, so that a checkpoint still fits.
+        self.assertTrue(any(self.first(key) != "z" for key in reversed(keys)))
+        self.assertNotIn("maintenance waits", self.app.chatroom("status").stdout)
         for disk in range(3):
             self.disks.make_room(disk)
         until(lambda: set(self.each(self.first, keys)) == {"z"}, "every timer has its effect")

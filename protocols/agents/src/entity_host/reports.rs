@@ -197,8 +197,9 @@ impl Checker<'_> {
 
     /// Checks that the disks have room for `size` bytes of effects, which cause `growth`.
     fn check_disk_space(&self, size: usize, growth: usize) -> Result<(), Rejection> {
-        let growth = (growth > 0).then_some(self.coming + growth);
-        let room = self.shard.check_disk_space(&self.run.key, size, growth);
+        let room = self
+            .shard
+            .check_disk_space(&self.run.key, size, growth, self.coming);
         room.map_err(|claim| match claim {
             Claim::Waiting | Claim::Internal => Rejection::NoRoom(LOW_DISK.into()),
             // The log would fail any client's call that has no room.

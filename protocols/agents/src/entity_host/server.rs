@@ -107,6 +107,7 @@ pub(crate) trait Server {
             entities: state.entities(bucket)?,
             allowance: self.allowance(group),
             is_short_lately: self.is_short_lately(),
+            high_water: self.high_water(),
         })
     }
 }
@@ -120,6 +121,7 @@ pub(crate) struct Shard<'a> {
     pub(super) entities: &'a Entities,
     pub(super) allowance: Allowance,
     pub(super) is_short_lately: bool,
+    pub(super) high_water: usize,
 }
 
 impl Shard<'_> {

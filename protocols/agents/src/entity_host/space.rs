@@ -87,23 +87,26 @@ pub(super) fn check_import(
 
 impl Shard<'_> {
     /// Checks that the disks have room for a result of `size` bytes for the oldest call of `key`.
-    /// `growth` includes that of the results before it, and is `None` if it causes none itself.
+    /// It causes `growth`, and the results that are not yet applied cause `coming`.
     pub(super) fn check_disk_space(
         &self,
         key: &str,
         size: usize,
-        growth: Option<usize>,
+        growth: usize,
+        coming: usize,
     ) -> Result<(), Claim> {
         let needed = match growth {
-            Some(bytes) => Allowance::for_growth(bytes),
-            None if size > SMALL && !self.is_short_lately => Allowance::Overwrites,
-            None => Allowance::Deletes,
+            1.. => Allowance::for_growth(coming + growth),
+            0 if size > SMALL && !self.is_short_lately => Allowance::Overwrites,
+            0 => Allowance::Deletes,
         };
         if needed <= self.allowance {
             return Ok(());
         }
+        // The allowance falls only as results reach the disks, so a burst could overrun the reserve.
+        let has_reserve = self.allowance >= Allowance::Reserve && coming <= self.high_water;
         match self.entities.claim(key) {
-            Claim::Submitted | Claim::Internal if self.allowance >= Allowance::Reserve => Ok(()),
+            Claim::Submitted | Claim::Internal if has_reserve => Ok(()),
             claim @ (Claim::Waiting | Claim::Submitted | Claim::Internal) => Err(claim),
         }
     }
