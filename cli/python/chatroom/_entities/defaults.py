@@ -38,6 +38,26 @@ def is_constant(factory: object) -> bool:
     return True
 
 
+def initial_attributes(kind: type) -> dict[str, object]:
+    """Returns the constants that a dataclass's `__post_init__` always assigns at its end, as in `self.note = None`."""
+    code = getattr(getattr(kind, "__post_init__", None), "__code__", None)
+    steps = list(dis.get_instructions(code)) if code else []
+    if not code or sum(step.opname.startswith("RETURN_") for step in steps) != 1:
+        return {}
+    # Before Python 3.12, and again from 3.14 on, it takes two instructions to return None.
+    following = steps.pop()
+    if following.opname == "RETURN_VALUE":
+        following = steps.pop()
+    found: dict[str, object] = {}
+    while len(steps) >= 3 and not following.is_jump_target:
+        *steps, following, owner, store = steps
+        is_literal = following.opname in ("LOAD_CONST", "LOAD_SMALL_INT") and not owner.is_jump_target
+        if not (is_literal and store.opname == "STORE_ATTR" and code.co_varnames[:1] == (owner.argval,)):
+            break
+        found.setdefault(store.argval, following.argval)
+    return found
+
+
 def closure(function: FunctionType) -> Iterator[object]:
     """Yields the values that a function has captured."""
     for cell in function.__closure__ or ():

@@ -429,7 +429,7 @@ class EntityType:
         instance = object.__new__(self.cls)
         data, is_exact = {}, self.mode.is_exact
         if state:
-            data = marks.loads(state, self.name)
+            data = self._modes.loads(state, self.name)
             is_exact = self._modes.is_exact(data)
             data = self.upgraded(data, is_exact=is_exact)
         items = {}

@@ -14,6 +14,7 @@ import typing
 from collections.abc import Callable, Mapping, Sequence
 from typing import Annotated, Any, TypeVar
 
+UNIONS = (typing.Union, getattr(types, "UnionType", typing.Union))
 _QUALIFIERS = ("Required", "NotRequired", "ReadOnly", "Final")
 # The variable through which Python 3.14's annotations see their class.
 _CLASS_SCOPE = "__classdict__"

@@ -142,6 +142,7 @@ class Map(MutableMapping[str, V]):
         self._upgrade = upgrade
         self._name, self._place = "", "Map"
         self._codec: Codec = ANY
+        self._loads = marks.loads
         # Outside a call there is none, and nothing is stored.
         self._source: Source | None = None
         self._unknown: Unknown = {}
@@ -324,7 +325,7 @@ class Map(MutableMapping[str, V]):
         """Returns a stored value, and whether it is sure to remain what is stored."""
         assert self._source is not None
         try:
-            data = marks.loads(self._stored[key] or "", "")
+            data = self._loads(self._stored[key] or "", "")
             value: V = trust.run(trust.STORED, self._codec.decode, data, unknown)
         except Mismatch as error:
             self._source.give_up(error.within(f"{self._place}[{key!r}]"))
@@ -348,6 +349,7 @@ def load(owner: str, name: str, codec: Versioned, data: object, is_exact: bool) 
     """Returns a field's map, into which the items that a state has under its name are moved. It may be exact."""
     items: Map[Any] = Map()
     items._name, items._place, items._codec = name, f"{owner}.{name}", codec
+    items._loads = codec.modes.loads
     if not isinstance(data, (dict, Mapping)):
         raise wire.expected("an object", data, items._place)
     for key, item in data.items():

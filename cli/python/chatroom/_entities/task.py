@@ -12,7 +12,8 @@ from types import CoroutineType, coroutine
 from typing import Any
 
 from . import background_tasks, hook, protocol, shared, wire
-from .codec import Codec, Unknown, marks, trust
+from .codec import Codec, Either, Unknown, marks, trust
+from .codec.received import begin_call
 from .context import LATER, Context
 from .definition import EntityType, Handler
 from .host import Host
@@ -85,6 +86,7 @@ def _start(host: Host, task: Task) -> Answer:
     origin = task.origin
     if origin == protocol.QUERY and (handler is None or handler.is_internal or not handler.is_query):
         return again(task, f"{kind.name}.{task.handler} is no query in this code")
+    begin_call()
     arguments: dict[str, Any] = {}
     results: tuple[Result[Any], ...] = ()
     if task.handler != protocol.UPGRADE:
@@ -129,8 +131,9 @@ def _result(host: Host, codec: Codec, task: Task) -> Result[Any]:
     if task.code != protocol.OK:
         return Result(None, code=task.code, error=task.result)
     unknown: Unknown = {}
+    loads = codec.modes.loads if isinstance(codec, Either) else marks.loads
     try:
-        value = trust.run(trust.ACCEPTED, codec.decode, marks.loads(task.result, ""), unknown)
+        value = trust.run(trust.ACCEPTED, codec.decode, loads(task.result, ""), unknown)
     except Mismatch as error:
         raise error.within("result") from None
     for _, extra in unknown.values() if unknown and host.is_test else ():

@@ -10,10 +10,10 @@ stored values exactly as they were written.
 
 from .base import Codec, Extra, Schemas, Unknown
 from .builder import ANY, INFERRED, Builder, Checks, codec_for
-from .constraints import receiving
 from .model_reader import without_defaults
 from .modes import Either, Mode, Modes, infer
 from .parts import difference
+from .received import receiving
 from .records import Fields, default_of
 from .scalars import NONE, STRING, loads_exactly
 

@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection, Iterator
 from typing import Any
 
 from ..wire import Mismatch, message
-from . import marks
+from . import iterables, marks
 from .base import REFERENCE, Schema
 from .containers import in_order
 from .parts import layout_of, rewrite
@@ -29,14 +29,21 @@ def is_pydantic_type(hint: object) -> bool:
     return hasattr(hint, "__get_pydantic_core_schema__")
 
 
+def is_converter(item: object) -> bool:
+    """Returns whether an item of `Annotated` runs code of its own on input, and so may make anything of it."""
+    return is_pydantic_type(item) and type(item).__name__ not in ("PlainSerializer", "WrapSerializer")
+
+
 def adapter_for(hint: Any, config: Any = None) -> Any:
     if not getattr(hint, "__pydantic_complete__", True):
         # This raises `NameError` as long as the model names a class that is not defined.
         hint.model_rebuild()
     try:
-        return pydantic().TypeAdapter(hint, config=config)
+        adapter = pydantic().TypeAdapter(hint, config=config)
     except pydantic().PydanticUserError as error:
         raise TypeError(f"unsupported type {hint!r}: {error.message}") from None
+    iterables.use_lists(adapter)
+    return adapter
 
 
 @contextlib.contextmanager

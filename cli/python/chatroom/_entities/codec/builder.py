@@ -7,7 +7,6 @@ import contextlib
 import dataclasses
 import enum
 import functools
-import types
 import typing
 from collections import abc
 from datetime import date, datetime, timedelta
@@ -15,21 +14,21 @@ from typing import Annotated, Any, Literal, TypeVar
 
 from .. import hints
 from ..wire import Mismatch, expected
-from .adapters import adapter_for, is_pydantic_type
+from .adapters import adapter_for, is_converter, is_pydantic_type
 from .base import Codec, Role, Schema, Schemas, Unknown
-from .constraints import Constrained, Passed, has_constraints, is_converter, is_parser
+from .constraints import Constrained, Passed, has_constraints, is_parser
 from .containers import Array, Dict, Tuple
-from .core_schemas import UserCode, model_of, nodes_of, own_function
+from .core_schemas import UserCode, complete, model_of, nodes_of, own_function
 from .exact import Atom, ExactModel
+from .iterables import use_lists_in
 from .models import Model
 from .records import Dataclass, ExactDataclass, NamedTuple, Record, TypedDict
-from .scalars import NONE, SCALARS, STRING, Choice, Flags
+from .scalars import NONE, SCALARS, STRING, Choice, Flags, Number
 from .texts import text_codec
 from .unions import Union
 
 # How many levels of a parser's result get their types. An alias may contain itself.
 _PARSED_DEPTH = 4
-_UNIONS = (typing.Union, getattr(types, "UnionType", typing.Union))
 # The class that each kind of collection is read as.
 _ARRAYS: dict[Any, type] = {
     **{kind: kind for kind in (list, tuple, set, frozenset, collections.deque)},
@@ -85,6 +84,9 @@ class _Inferred(_Any):
         self._codecs[collections.deque] = Array(list, self, collections.deque)
 
     def encode(self, value: Any, unknown: Unknown) -> Any:
+        if type(value) is Number:
+            # An `upgrade` has passed it on.
+            return value
         if isinstance(value, dict):
             keys = [self.encode(key, unknown) for key in value]
             value = dict(zip([str(key) if type(key) is int else key for key in keys], value.values()))
@@ -175,6 +177,8 @@ class Builder:
         self.has_checks = False
         # Whether one has a validator in an `Annotated`, and whether one is for a dataclass or a type of pydantic.
         self.has_converters = self.has_classes = False
+        # Whether one is for a `Decimal`, which needs all digits of a number.
+        self.has_decimals = False
         # The fields that an exact codec would store without a serializer that may encrypt them.
         self.pairs: set[str] = set()
         self._unbound = unbound
@@ -248,7 +252,7 @@ class Builder:
             return self._unbound
         if kind is Literal:
             return Choice(arguments)
-        if kind in _UNIONS:
+        if kind in hints.UNIONS:
             return Union([self.codec(member) for member in arguments], lambda: self.has_checks)
         if hints.is_alias(kind):
             return self._alias(hint)
@@ -325,6 +329,7 @@ class Builder:
         bare = functools.partial(_bare_field, self._is_shown)
         model = Model(hint, config, self._role, bare, lambda: Builder(is_exact=True, keeps_history=True).codec(hint))
         self._models.append(model)
+        self.has_decimals |= model.has_decimals
         return model
 
     def _exact_model(self, kind: Any) -> Codec:
@@ -332,8 +337,8 @@ class Builder:
             return self._known[kind]
         if self._config is None:
             self.pairs.update(UserCode(adapter_for(kind).core_schema).pairs())
-        elif not kind.__pydantic_complete__:
-            kind.model_rebuild(raise_errors=False)
+        else:
+            complete(kind)
         model = self._known[kind] = ExactModel(kind, hints.title_of(kind), kind)
         model.keeps_history = self._keeps_history
         with self.within(kind):
@@ -377,6 +382,7 @@ class Builder:
             return Flags(kind) if issubclass(kind, enum.Flag) else Choice(kind)
         if dataclasses.is_dataclass(kind):
             self.has_classes = True
+            use_lists_in(kind)
             return self._record(ExactDataclass if self._is_exact else Dataclass, hint, kind)
         if is_pydantic_type(kind):
             return self._model(hint, is_custom=True)
@@ -384,7 +390,9 @@ class Builder:
             return self._record(TypedDict, hint, kind)
         if issubclass(kind, tuple) and hasattr(kind, "_fields"):
             return self._record(NamedTuple, hint, kind)
-        return text_codec(kind)
+        codec = text_codec(kind)
+        self.has_decimals |= codec is not None and codec.collation == "decimal"
+        return codec
 
     def _record(self, form: type[Record], hint: Any, kind: type[Any]) -> Codec:
         key = self._identity(hint)
@@ -480,7 +488,7 @@ def _outline(hint: Any, depth: int) -> Any:
         return _outline(arguments[0], depth)
     if hasattr(hint, "__supertype__"):
         return _outline(hint.__supertype__, depth)
-    if kind in _UNIONS:
+    if kind in hints.UNIONS:
         return typing.Union[tuple(_outline(argument, depth) for argument in arguments)]
     if not isinstance(kind, type):
         return hint

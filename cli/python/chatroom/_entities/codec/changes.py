@@ -86,6 +86,21 @@ def is_retyped(written: Any, read: Any) -> bool:
     return all(_has_same_data(found.written, found.read) for found in differences(written, read))
 
 
+def is_rounded(written: Any, read: Any) -> bool:
+    """Returns whether two values differ, but only in numbers that are the same up to the last place that is `read`."""
+    from decimal import Decimal
+
+    def is_close(found: Difference) -> bool:
+        if type(found.written) is not type(found.read) or type(found.read) not in (float, Decimal):
+            return False
+        exact, rounded = Decimal(str(found.written)), Decimal(str(found.read))
+        place = rounded.as_tuple().exponent
+        return exact.is_finite() and isinstance(place, int) and abs(exact - rounded) < Decimal(1).scaleb(place)
+
+    all_found = list(differences(written, read))
+    return bool(all_found) and all(map(is_close, all_found))
+
+
 def _has_same_data(written: Any, read: Any) -> bool:
     if layout := layout_of(type(written)):
         if layout_of(type(read)):

@@ -3,22 +3,15 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Sequence
-from collections.abc import Set as AbstractSet
-from contextvars import ContextVar
-from typing import Annotated, Any, TypeVar
+from collections.abc import Sequence
+from typing import Annotated, Any
 
 from ..wire import Mismatch
-from . import changes, guesses
-from .adapters import adapter_for, checking, is_pydantic_type, pydantic, schema_of
+from . import changes, guesses, received
+from .adapters import adapter_for, checking, is_converter, is_pydantic_type, pydantic, schema_of
 from .base import Codec, Schema, Schemas, Unknown
 from .parts import difference
 
-T = TypeVar("T")
-
-# Both have at most one entry for each part of a call's arguments.
-_RECEIVING: ContextVar[set[object] | None] = ContextVar("chatroom.receiving", default=None)
-_RECEIVED: ContextVar[AbstractSet[object]] = ContextVar("chatroom.received", default=frozenset())
 # The keywords of a schema that `Annotated` can add.
 _KEYWORDS = (
     "minimum", "maximum", "exclusiveMinimum", "exclusiveMaximum", "multipleOf", "minLength", "maxLength", "pattern",
@@ -37,38 +30,9 @@ def has_constraints(metadata: Sequence[object]) -> bool:
         return False
 
 
-def is_converter(item: object) -> bool:
-    """Returns whether an item of `Annotated` runs code of its own on input, and so may make anything of it."""
-    return is_pydantic_type(item) and type(item).__name__ not in ("PlainSerializer", "WrapSerializer")
-
-
 def is_parser(item: object) -> bool:
     """Returns whether an item of `Annotated` converts input before the type and the constraints are checked."""
     return type(item).__name__ == "BeforeValidator"
-
-
-def receiving(load: Callable[..., T], *arguments: Any) -> T:
-    """Reads a call's arguments. For the rest of that call, it is known which values their validators have yielded."""
-    _RECEIVED.set(received := set[object]())
-    token = _RECEIVING.set(received)
-    try:
-        return load(*arguments)
-    finally:
-        _RECEIVING.reset(token)
-
-
-def _fingerprint(metadata: Sequence[object], value: object) -> object:
-    return *(id(getattr(item, "func", item)) for item in metadata if is_converter(item)), repr(value)
-
-
-def _was_received(metadata: Sequence[object], value: object) -> bool:
-    return bool(received := _RECEIVED.get()) and _fingerprint(metadata, value) in received
-
-
-def _note(metadata: Sequence[object], value: T) -> T:
-    if (received := _RECEIVING.get()) is not None and any(map(is_converter, metadata)):
-        received.add(_fingerprint(metadata, value))
-    return value
 
 
 class Constrained(Codec):
@@ -95,12 +59,12 @@ class Constrained(Codec):
 
     def decode(self, data: Any, unknown: Unknown) -> Any:
         value = self._plain.decode(data, unknown)
-        if self._is_exact and _was_received(self._metadata, _note(self._metadata, value)):
+        if self._is_exact and received.has(self._metadata, received.note(self._metadata, value)):
             return value
         with checking(self.name):
             try:
                 valid = self._adapter.validate_python(value)
-                return value if self._is_exact else _note(self._metadata, valid)
+                return value if self._is_exact else received.note(self._metadata, valid)
             except (AttributeError, TypeError) as error:
                 if self._without_parsers is None or not guesses.is_parsed_already(value, error):
                     raise
@@ -138,12 +102,12 @@ class Passed(Codec):
         self.name, self.collation = plain.name, plain.collation
 
     def decode(self, data: Any, unknown: Unknown) -> Any:
-        return _note(self._metadata, self._plain.decode(data, unknown))
+        return received.note(self._metadata, self._plain.decode(data, unknown))
 
     def encode(self, value: Any, unknown: Unknown) -> Any:
         data = self._plain.encode(value, unknown)
         value = self._plain.decode(data, {})
-        if _was_received(self._metadata, value):
+        if received.has(self._metadata, value):
             return data
         try:
             once = self._unchecked.decode(data, {})

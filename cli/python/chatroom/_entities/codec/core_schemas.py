@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import importlib
 from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
@@ -40,6 +41,28 @@ def nodes_of(schema: Node) -> Iterator[Node]:
     for node in pending:
         yield node
         map_children(node, add)
+
+
+def classes_of(schema: Node) -> list[Any]:
+    return [node["cls"] for node in nodes_of(schema) if node["type"] in ("model", "dataclass")]
+
+
+def complete(model: Any) -> bool:
+    """Lets pydantic finish a model whose schema it has deferred. A field may name `BaseModel`, which has none."""
+    return hasattr(model, "__pydantic_generic_metadata__") and model.model_rebuild(raise_errors=False) is not False
+
+
+@contextlib.contextmanager
+def rebuilding(classes: list[Any]) -> Iterator[None]:
+    """For a complete class, pydantic would take the validator and serializer that it has, whatever a schema says."""
+    complete = [kind for kind in classes if vars(kind).get("__pydantic_complete__")]
+    try:
+        for kind in complete:
+            kind.__pydantic_complete__ = False
+        yield
+    finally:
+        for kind in complete:
+            kind.__pydantic_complete__ = True
 
 
 def has_models(schema: Node) -> bool:

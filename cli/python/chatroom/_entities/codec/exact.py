@@ -12,10 +12,11 @@ from . import history, marks
 from .adapters import checking, dump, schema_of
 from .base import Codec, Schema, Schemas, Unknown
 from .changes import loss
-from .parts import difference, layout_of
+from .parts import difference, layout_of, origin_of
 from .records import Row, default_of
 
 _set = object.__setattr__
+_WAY_OUT = '; if you cannot change the class, store its `model_dump(mode="json")` as a dict'
 
 
 class Atom(Codec):
@@ -56,7 +57,7 @@ class ExactModel(Row):
         self._keys = layout.keys if is_unique else {name: name for name in layout.keys}
         self._names = {**layout.names, **{key: name for name, key in self._keys.items()}}
         self._is_renamed = any(key != name for key, name in self._names.items())
-        self._private = kind.__private_attributes__
+        self._private = getattr(kind, "__private_attributes__", {})
         # The codec of further fields, if the model allows them.
         self.extra: Codec | None = None
         # Whether the default mode is going to write what this reads.
@@ -137,10 +138,23 @@ class ExactModel(Row):
 
     def encode(self, value: Any, unknown: Unknown) -> Any:
         # A subclass would lose its type and its own fields.
-        if type(value) is not self.kind:
+        if type(value) is not self.kind and origin_of(type(value)) is not origin_of(self.kind):
+            if isinstance(value, origin_of(self.kind)):
+                problem = f"expected an instance of {self._title}, got its subclass {type(value).__name__}"
+                raise Mismatch(f"{problem}: annotate that class, or a union with it", ".__class__")
             raise expected(f"an instance of {self._title}", value)
-        if self._private or len(value.__dict__) != len(self.fields.codecs):
-            self._check_attributes(value)
+        if not (self._private or len(value.__dict__) != len(self.fields.codecs)):
+            return self._encode(value, unknown)
+        if missing := sorted(self.fields.codecs.keys() - value.__dict__.keys()):
+            raise Mismatch(f"missing, expected {self.fields.codecs[missing[0]].name}{_WAY_OUT}", f".{missing[0]}")
+        data = self._encode(value, unknown)
+        # A library may attach what its own `==` ignores, such as the id of a request.
+        if (name := self._unstored(value)) and not _is_equal(self.decode(data, {}), value):
+            problem = 'expected a field, a cached property, or validate="always", which lets validators derive it'
+            raise Mismatch(f"{problem}: a private attribute is not stored", f".{name}")
+        return data
+
+    def _encode(self, value: Any, unknown: Unknown) -> Any:
         if self._is_root:
             return self.fields.codecs["root"].encode(value.root, unknown)
         given, fields, data = value.__pydantic_fields_set__, value.__dict__, {}
@@ -151,22 +165,38 @@ class ExactModel(Row):
                 # Pydantic does not check defaults, as in `count: int = None`. The reader supplies such a one again.
                 if name not in given and name in self.fields.defaults and fields[name] == self.fields.defaults[name]():
                     continue
-                raise error.within(f".{name}") from None
+                raise _with_way_out(error).within(f".{name}") from None
             key = self._keys[name]
             data[key if name in given else marks.marked(key, marks.UNSET, item)] = item
         if unknown and id(value) in unknown:
             data.update(unknown[id(value)][1])
         if self.extra is not None and value.__pydantic_extra__:
-            data.update(self.extra.encode(value.__pydantic_extra__, unknown))
+            try:
+                data.update(self.extra.encode(value.__pydantic_extra__, unknown))
+            except Mismatch as error:
+                raise _with_way_out(error) from None
         return data
 
-    def _check_attributes(self, value: Any) -> None:
-        for name in sorted(value.__dict__.keys() ^ self.fields.codecs.keys()):
-            if not (name.startswith("__") or isinstance(getattr(self.kind, name, None), functools.cached_property)):
-                raise Mismatch(f"expected exactly the fields that {self._title} declares", f".{name}")
+    def _unstored(self, value: Any) -> str | None:
+        """Returns the name of an attribute that a reader would not get."""
         if self._private:
             defaults, private = self._private_defaults(value), value.__pydantic_private__ or {}
             for name in self._private:
                 if (name in defaults, defaults.get(name)) != (name in private, private.get(name)):
-                    problem = "expected a field or a cached property, since a private attribute is not stored"
-                    raise Mismatch(problem, f".{name}")
+                    return str(name)
+        for name in sorted(value.__dict__.keys() - self.fields.codecs.keys()):
+            if not (name.startswith("__") or isinstance(getattr(self.kind, name, None), functools.cached_property)):
+                return str(name)
+        return None
+
+
+def _with_way_out(error: Mismatch) -> Mismatch:
+    return Mismatch(error.args[0].removesuffix(_WAY_OUT) + _WAY_OUT, error.path)
+
+
+def _is_equal(read: Any, written: Any) -> bool:
+    try:
+        return bool(read == written)
+    except (TypeError, ValueError):
+        # An array of numpy compares item by item.
+        return False

@@ -12,6 +12,8 @@ import weakref
 from collections.abc import Callable, Collection
 from typing import Any
 
+from . import received
+from .core_schemas import complete
 from .parts import changed_fields, layout_of
 from .scalars import SCALARS
 
@@ -58,6 +60,7 @@ def begin(model: Any, verbatim: Collection[str] = ()) -> None:
     _set(model, "__pydantic_fields_set__", set(history))
     history.model, history.verbatim = _copy_fields(model, _as_validated), verbatim
     _set(model, "__pydantic_fields_set__", history)
+    received.note_model(history.model)
 
 
 def snapshot(part: Any) -> Any:
@@ -137,5 +140,5 @@ def watch(kind: Any) -> None:
     if kind not in _WATCHED:
         _WATCHED.add(kind)
         # Completing the class replaces its validator.
-        if kind.model_rebuild(raise_errors=False) is not False:
+        if complete(kind):
             kind.__pydantic_validator__ = _Watcher(kind.__pydantic_validator__)

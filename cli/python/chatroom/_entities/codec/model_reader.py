@@ -49,8 +49,9 @@ class ModelReader:
     def read(self, data: Any, *, is_open: bool = False) -> Any:
         with checking(self._name):
             value = self._read(data, is_open)
-            # An agent may spell a decimal as a number.
-            if trust.current() is trust.ACCEPTED and (exact := rewrite(value, data, _keep_digits, leaf=Number)) != data:
+            # An agent or an import may spell a decimal as a number.
+            may_have_digits = self.validators.has_decimals or trust.current() is trust.ACCEPTED
+            if may_have_digits and (exact := rewrite(value, data, _keep_digits, leaf=Number)) != data:
                 return self._read(exact, is_open)
             return value
 
@@ -96,7 +97,9 @@ class ModelReader:
     def _read_model(self, kind: Any, data: Any, validate: Callable[[Any], Any]) -> Any:
         has_marks = type(data) is dict and marks.Key in map(type, data)
         verbatim = self._verbatim(kind, data) if has_marks else {}
+        marked = set(verbatim)
         value = self._validate_model(kind, validate, data, verbatim)
+        parsed = verbatim.keys() - marked
         is_root = layout_of(kind).is_root
         if not isinstance(value, kind) or isinstance(data, kind) or not (is_root or type(data) is dict):
             return value
@@ -106,7 +109,7 @@ class ModelReader:
         if has_marks or verbatim:
             _restore(value, {} if is_root else data, verbatim)
         if self.validators.has_validators or verbatim:
-            history.begin(value, list(verbatim))
+            history.begin(value, verbatim.keys() - parsed)
         return value
 
     def _verbatim(self, kind: Any, data: Any) -> dict[str, Any]:
@@ -278,6 +281,8 @@ def _copy(data: Any) -> Any:
 
 
 def _keep_digits(part: Any, data: Any) -> Any:
+    if type(data) is list and isinstance(part, (set, frozenset)) and len(set(map(type, part))) == 1:
+        return [_keep_digits(next(iter(part)), item) for item in data]
     return data.text if type(data) is Number and type(part).__name__ == "Decimal" else data
 
 

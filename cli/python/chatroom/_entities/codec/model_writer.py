@@ -12,6 +12,7 @@ import contextlib
 import contextvars
 import functools
 import math
+import re
 from collections.abc import Callable, Collection
 from typing import Any
 
@@ -19,12 +20,13 @@ from ..hints import title_of
 from ..wire import Mismatch, spell
 from . import changes, guesses, history, marks, trust
 from .adapters import adapter_for, checking, dump, pydantic
-from .changes import is_retyped, loss
+from .changes import is_retyped, is_rounded, loss
 from .core_schemas import NO_HOOKS, Hooks
 from .model_reader import Bare, ModelReader
 from .parts import Difference, changed_fields, difference, dropped_fields, has_record, layout_of
 
 _REJECTED: Any = object()
+_FIRST_STEP = re.compile(r"^\.([^.[]*).*", re.DOTALL)
 
 
 class ModelWriter:
@@ -108,7 +110,15 @@ class ModelWriter:
             for name in names:
                 changes.replaced(self._place(name))
             return data
-        return self._write_fields(value, data, names, read)
+        try:
+            return self._write_fields(value, data, names, read)
+        except Mismatch as error:
+            # A constraint rejects the digits that the serializer rounds off, as those of a tenth off 19.99.
+            name = self._layout.names.get(_FIRST_STEP.sub(r"\1", error.path), "root")
+            if name not in names or not is_rounded(getattr(value, name, None), getattr(read, name, None)):
+                raise
+        changes.replaced(self._place(name))
+        return self.write(value.model_copy(update={name: getattr(read, name)}))
 
     def _is_equal(self, value: Any, read: Any) -> bool:
         with contextlib.suppress(TypeError, ValueError):
@@ -204,7 +214,12 @@ class ModelWriter:
             return 0
         is_outdated = name in history.assigned(value) and (parsed is _REJECTED or is_stable(parsed))
         if not is_outdated and not difference(part, parse(shown, marks.PARSED)):
-            return marks.PARSED
+            if name not in getattr(history.of(value), "verbatim", ()) or name in history.assigned(value):
+                return marks.PARSED
+            # Only version 0.1.2 stores it in this way, and its workers would take the serializer's output for the value.
+            text = f"{self._place(name)} was stored without its serializer, and stays so until it is assigned"
+            changes.warn("serializer-skipped", self._place(name), text)
+            return None
         direct = parse(bare.encode(part, None))
         if parsed is _REJECTED:
             return 0 if direct is _REJECTED else None

@@ -15,6 +15,7 @@ from ..wire import Mismatch
 from . import marks
 from .base import Codec, Schema, Schemas, Unknown
 from .builder import INFERRED, INFERRED_EXACT, INFERRED_OUTPUT, INFERRED_WHOLE, Builder, Checks
+from .scalars import loads_with_digits
 
 T = TypeVar("T")
 
@@ -64,6 +65,8 @@ class Modes(Generic[T]):
         self.refusal = mode.refusal(self.builder)
         # Without classes, both modes have the same data.
         self._marks = mode.is_exact and self.builder.has_classes
+        # Parses the JSON of a value. An import or an agent may spell a decimal as a number.
+        self.loads = loads_with_digits if self.builder.has_decimals else marks.loads
 
     def _builder(self, is_exact: bool) -> Builder:
         checks = Checks.CONSTRAINTS if is_exact and self._checks is Checks.PASSED else self._checks

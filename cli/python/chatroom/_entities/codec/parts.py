@@ -109,7 +109,7 @@ def differences(written: Any, read: Any) -> Iterator[Difference]:
     if type(written) in SCALARS and type(read) in SCALARS and written == read:
         return
     pairs: Iterable[tuple[str, Any, Any]]
-    if (layout := layout_of(type(written))) and _class_of(written) is _class_of(read):
+    if (layout := layout_of(type(written))) and origin_of(type(written)) is origin_of(type(read)):
         pairs = [
             (f".{name}", part, again)
             for name in layout.keys
@@ -143,9 +143,9 @@ def dropped_fields(written: Any, read: Any) -> list[str]:
     return sorted((written.model_fields_set - read.model_fields_set) & layout_of(type(written)).keys.keys())
 
 
-def _class_of(value: object) -> object:
-    """Returns the same for `Page(...)` and `Page[int](...)`."""
-    return getattr(value, "__pydantic_generic_metadata__", {}).get("origin") or type(value)
+def origin_of(kind: type) -> type:
+    """Returns the same for `Page` and `Page[int]`, whose instances pydantic takes for equal."""
+    return getattr(kind, "__pydantic_generic_metadata__", {}).get("origin") or kind
 
 
 def _is_equal(written: Any, read: Any) -> bool:

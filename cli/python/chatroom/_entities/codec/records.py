@@ -13,7 +13,7 @@ from abc import abstractmethod
 from collections.abc import Callable, Collection
 from typing import Any
 
-from ..defaults import is_generated_init
+from ..defaults import initial_attributes, is_generated_init
 from ..hints import is_pydantic_field
 from ..wire import Mismatch, expected, message
 from . import changes, guesses, marks, trust
@@ -172,6 +172,8 @@ class ExactDataclass(Row):
         fields = dataclasses.fields(kind)
         self._declared = {"__orig_class__", *(field.name for field in fields)}
         self.fields.defaults = {field.name: default for field in fields if (default := default_of(field))}
+        # A library's class may rely on attributes that are no fields.
+        self._initial = {name: item for name, item in initial_attributes(kind).items() if name not in self._declared}
         # Slots and properties take the place of the instance's dict.
         self._has_dict = bool(kind.__dictoffset__) and not any(
             inspect.isdatadescriptor(inspect.getattr_static(kind, field.name, None)) for field in fields
@@ -185,6 +187,8 @@ class ExactDataclass(Row):
         else:
             for name, item in fields.items():
                 object.__setattr__(value, name, item)
+        for name, item in self._initial.items():
+            object.__setattr__(value, name, item)
         return value
 
     def encode(self, value: Any, unknown: Unknown) -> Any:
@@ -197,7 +201,7 @@ class ExactDataclass(Row):
         return data
 
     def _is_ordinary(self) -> bool:
-        return self._has_dict
+        return self._has_dict and not self._initial
 
     def _from_columns(self, columns: list[list[Any]]) -> list[Any]:
         values = [object.__new__(self.kind) for _ in columns[0]]
@@ -210,7 +214,11 @@ class ExactDataclass(Row):
         undeclared = getattr(value, "__dict__", {}).keys() - self._declared
         for name in sorted(undeclared - getattr(reread, "__dict__", {}).keys()):
             if not isinstance(getattr(self.kind, name, None), functools.cached_property):
-                raise Mismatch(f"expected a field that {self.kind.__name__} declares", f".{name}")
+                raise Mismatch(f"expected a field that {self.kind.__name__} declares{self._way_out()}", f".{name}")
+
+    def _way_out(self) -> str:
+        is_derived = type(self) is ExactDataclass and hasattr(self.kind, "__post_init__")
+        return ', or validate="always" if `__post_init__` derives it' if is_derived else ""
 
 
 class Dataclass(ExactDataclass):

@@ -37,6 +37,12 @@ def _number(text: str) -> Number:
     return number
 
 
+def _float_or_number(text: str) -> float:
+    """Most floats were written by Python, and have their fast paths."""
+    number = float(text)
+    return number if repr(number) == text else _number(text)
+
+
 def _whole_number(text: str) -> Number:
     from decimal import Decimal
 
@@ -49,6 +55,12 @@ def _whole_number(text: str) -> Number:
 
 
 _DECODERS = {False: json.JSONDecoder(parse_float=_number), True: json.JSONDecoder(parse_float=_whole_number)}
+_STORED_DECODER = json.JSONDecoder(parse_float=_float_or_number)
+
+
+def loads_with_digits(text: str, place: str) -> Any:
+    """Parses JSON, with a `Number` for each float that would lose digits."""
+    return marks.attach(wire.loads(text, place, _STORED_DECODER), text)
 
 
 def loads_exactly(text: str, place: str, *, with_wholes: bool = False) -> Any:

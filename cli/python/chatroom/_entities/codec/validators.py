@@ -15,7 +15,19 @@ from typing import Any, NamedTuple
 
 from ..wire import Mismatch
 from . import trust
-from .core_schemas import Node, UserCode, core, has_models, map_children, model_of, nodes_of, own_function, validates
+from .core_schemas import (
+    Node,
+    UserCode,
+    classes_of,
+    core,
+    has_models,
+    map_children,
+    model_of,
+    nodes_of,
+    own_function,
+    rebuilding,
+    validates,
+)
 
 # Takes a model's class, its data, and the function that validates such data.
 Hook = Callable[[type, Any, Callable[[Any], Any]], Any]
@@ -105,10 +117,11 @@ class Validators:
         self._built: dict[bool, Any] = {}
         nodes = list(nodes_of(schema))
         self.code = UserCode(schema)
-        self.classes = [node["cls"] for node in nodes if node["type"] in ("model", "dataclass")]
+        self.classes = classes_of(schema)
         self.has_validators = any(map(validates, nodes))
         self.has_serializers = any(own_function(node.get("serialization", {})) for node in nodes)
         is_renamed = any(node.get(word) for node in nodes for word in _SERIALIZING)
+        self.has_decimals = any(node["type"] == "decimal" for node in nodes)
         self.reads_clock = any("now_op" in node for node in nodes)
         self.is_strict = any(node.get("strict") or node.get("config", {}).get("strict") for node in nodes)
         has_set_of_models = any(node["type"] in ("set", "frozenset") and has_models(node) for node in nodes)
@@ -129,15 +142,8 @@ class Validators:
     def _build(self, is_lenient: bool) -> Any:
         derived = self._derive(self._schema, is_lenient)
         schema = core().core_schema.no_info_before_validator_function(lambda _: _DATA.get(), derived)
-        # For a complete class, pydantic takes the validator that it has, whatever the schema says.
-        complete = [kind for kind in self.classes if vars(kind).get("__pydantic_complete__")]
-        try:
-            for kind in complete:
-                kind.__pydantic_complete__ = False
+        with rebuilding(self.classes):
             return core().SchemaValidator(schema)
-        finally:
-            for kind in complete:
-                kind.__pydantic_complete__ = True
 
     def _derive(self, original: Node, is_lenient: bool, *, is_hooked: bool = False) -> Node:
         schemas = core().core_schema

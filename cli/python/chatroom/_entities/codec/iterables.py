@@ -1,0 +1,62 @@
+"""Makes pydantic keep the items of an `Iterable` in a list. Its own iterator is empty once anybody has read it."""
+
+from __future__ import annotations
+
+import weakref
+from collections.abc import Iterator
+from typing import Any
+
+from .core_schemas import Node, classes_of, complete, core, nodes_of, rebuilding
+from .parts import layout_of
+
+# In the metadata of a node that was changed. Schemas share and copy their nodes.
+_LISTED = "chatroom_iterable"
+_REBUILT: weakref.WeakSet[type] = weakref.WeakSet()
+
+
+def has_iterables(schema: Node) -> bool:
+    return any(node["type"] == "generator" or _LISTED in (node.get("metadata") or ()) for node in nodes_of(schema))
+
+
+def use_lists(adapter: Any) -> None:
+    """Changes a `TypeAdapter`, and the classes within it, since the application calls their constructors too."""
+    if has_iterables(schema := adapter.core_schema):
+        for kind in classes_of(schema):
+            complete(kind)
+            use_lists_in(kind)
+        adapter.validator, adapter.serializer = _compile(schema)
+
+
+def use_lists_in(kind: Any) -> None:
+    """Changes a class, if pydantic validates it."""
+    if vars(kind).get("__pydantic_complete__") and kind not in _REBUILT:
+        _REBUILT.add(kind)
+        if has_iterables(schema := kind.__pydantic_core_schema__):
+            kind.__pydantic_validator__, kind.__pydantic_serializer__ = _compile(schema)
+
+
+def _compile(schema: Node) -> tuple[Any, Any]:
+    nodes = list(nodes_of(schema))
+    for node in nodes:
+        if node["type"] == "generator":
+            node.update(type="list", metadata={**(node.get("metadata") or {}), _LISTED: True})
+    config = next((node["config"] for node in nodes if "config" in node and "cls" in node), None)
+    with rebuilding(classes_of(schema)):
+        return core().SchemaValidator(schema, config), core().SchemaSerializer(schema, config)
+
+
+def drain(part: Any) -> Any:
+    """Replaces the iterators that were assigned within a value by lists, in place, and returns the value."""
+    if layout := layout_of(type(part)):
+        for name in layout.keys:
+            if (new := drain(old := getattr(part, name, None))) is not old:
+                object.__setattr__(part, name, new)
+    elif isinstance(part, (dict, list)):
+        for key, old in part.items() if isinstance(part, dict) else enumerate(part):
+            if (new := drain(old)) is not old:
+                part[key] = new
+    elif type(part) is tuple:
+        return tuple(map(drain, part))
+    elif isinstance(part, Iterator):
+        return list(map(drain, part))
+    return part

@@ -1,0 +1,276 @@
+"""Values as libraries and databases make them: iterables, attributes that are no fields, and decimals as numbers."""
+
+# These spellings are evaluated at run time, also by Python 3.9.
+# ruff: noqa: FA100
+
+import dataclasses
+import itertools
+import json
+import random
+import unittest
+from collections.abc import Iterable
+from decimal import Decimal
+from typing import Annotated, Any, Generic, Optional, TypeVar, Union
+
+import chatroom
+from chatroom._entities.definition import type_of
+
+try:
+    import pydantic
+    from pydantic import AfterValidator, BaseModel, Field, PlainSerializer
+    from typing_extensions import TypedDict
+except ImportError:
+    raise unittest.SkipTest("pydantic is not installed") from None
+
+from test_entity_input_mode import application
+
+MODES = ("always", "input")
+WAYS = ("state", "item", "timer", "result", "task", "context")
+T = TypeVar("T")
+
+
+def model(hint):
+    return pydantic.create_model("Holder", part=(hint, ...))
+
+
+# Each takes a type, and returns one that contains it, with the JSON for a part's JSON and the way to the part.
+WRAPPERS = [
+    lambda hint: (list[hint], lambda data: [data], lambda value: value[0]),
+    lambda hint: (tuple[int, hint], lambda data: [1, data], lambda value: value[1]),
+    lambda hint: (dict[str, hint], lambda data: {"a": data}, lambda value: value["a"]),
+    lambda hint: (Optional[hint], lambda data: data, lambda value: value),
+    lambda hint: (model(hint), lambda data: {"part": data}, lambda value: value.part),
+    lambda hint: (TypedDict("Typed", {"part": hint}), lambda data: {"part": data}, lambda value: value["part"]),
+    lambda hint: (
+        dataclasses.make_dataclass("Plain", [("part", hint)]), lambda data: {"part": data}, lambda value: value.part
+    ),
+]
+
+
+def nested(hint, data, seed):
+    """Returns a model with `hint` at some depth, its JSON, and a function that finds the part in its value."""
+    rng, steps = random.Random(seed), []
+    for wrapper in [*rng.choices(WRAPPERS, k=seed % 3), WRAPPERS[4]]:
+        hint, wrap, step = wrapper(hint)
+        data = wrap(data)
+        steps.insert(0, step)
+
+    def find(value):
+        for step in steps:
+            value = step(value)
+        return value
+
+    return hint, data, find
+
+
+class Stored(unittest.TestCase):
+    def start(self, hint, validate, value=None):
+        self.seen = {"value": value}
+        entity = application(hint, self.seen, validate)
+        self.harness = chatroom.Harness(entity)
+        self.keeper = self.harness.get("Keeper", "a")
+
+    def readings(self):
+        """Yields what two calls get from the state, a map, and each kind of pending work."""
+        for _ in range(2):
+            self.keeper.read()
+            self.harness.advance(2)
+            yield from (self.seen.pop(way) for way in WAYS)
+
+
+class Iterables(Stored):
+    def test_reading_leaves_the_items(self):
+        for seed, validate, is_input in itertools.product(range(24), MODES, (True, False)):
+            with self.subTest(seed=seed, validate=validate, is_input=is_input):
+                hint, data, find = nested(Union[int, Iterable[str]] if seed % 2 else Iterable[str], ["a", "b"], seed)
+                self.start(hint, validate)
+                if is_input:
+                    self.assertEqual(self.keeper.enter(value=data), data)
+                else:
+                    self.seen["value"] = hint(**data)
+                    self.assertEqual(list(find(self.seen["value"])), ["a", "b"])
+                    self.keeper.put()
+                for value in self.readings():
+                    self.assertEqual(list(find(value)), ["a", "b"])
+
+    def test_a_validator_may_read_the_items(self):
+        class Basket(BaseModel):
+            prices: Iterable[int]
+
+            @pydantic.model_validator(mode="after")
+            def check(self):
+                assert sum(self.prices) < 10
+                return self
+
+        for validate in MODES:
+            self.start(Basket, validate)
+            self.keeper.enter(value={"prices": [1, 2]})
+            self.assertEqual({tuple(value.prices) for value in self.readings()}, {(1, 2)})
+            self.assertRaisesRegex(chatroom.InvalidError, r"prices\[1\]", self.keeper.enter, value={"prices": [1, "x"]})
+
+    def test_an_assigned_iterator_is_stored_whole_or_refused(self):
+        kind = model(Iterable[int])
+        self.start(kind, "always", kind.model_construct(part=iter([1, 2])))
+        self.keeper.put()
+        self.assertEqual({tuple(value.part) for value in self.readings()}, {(1, 2)})
+        self.start(kind, "input", kind.model_construct(part=iter([1, 2])))
+        self.assertRaisesRegex(chatroom.FailedError, "part: expected a list", self.keeper.put)
+
+
+class Decimals(unittest.TestCase):
+    def test_a_stored_number_keeps_its_digits(self):
+        for seed, validate in itertools.product(range(40), MODES):
+            rng = random.Random(seed)
+            digits = f"{rng.randrange(10 ** rng.randint(1, 18))}.{rng.randrange(10 ** rng.randint(1, 9))}0"
+            hint, data, find = nested(Decimal, "NUMBER", seed) if seed > 3 else (Decimal, "NUMBER", lambda value: value)
+            text = json.dumps(data).replace('"NUMBER"', digits)
+            kind = type_of(application(hint, {}, validate, version=2, upgrade=lambda state, _: state))
+            with self.subTest(seed=seed, validate=validate):
+                instance = kind.load(f'{{"kept":{text},"items":{{"a":{text}}},"$version":{1 + seed % 2}}}')
+                self.assertEqual([str(find(value)) for value in (instance.kept, instance.items["a"])], [digits] * 2)
+                self.assertIn(f'"{digits}"', kind.dump(instance, {}))
+
+
+class Attributes(Stored):
+    def test_a_model_is_stored_without_what_its_equality_ignores(self):
+        kind = model(str)
+        reply = kind(part="a")
+        vars(reply)["_request_id"] = "7"
+        self.start(kind, "input", reply)
+        if reply != kind(part="a"):
+            self.skipTest("needs a later pydantic")
+        self.keeper.put()
+        self.assertEqual(list(self.readings()), [reply] * 12)
+
+    def test_a_generic_model_need_not_name_its_arguments(self):
+        class Parsed(BaseModel, Generic[T]):
+            parsed: T
+            anything: Optional[BaseModel] = None
+
+        kind = model(int)
+        self.start(Parsed[kind], "input", Parsed(parsed=kind(part=1)))
+        self.keeper.put()
+        self.assertEqual([value.parsed for value in self.readings()], [kind(part=1)] * 12)
+
+    def test_a_dataclass_gets_the_constants_that_its_constructor_assigns(self):
+        @dataclasses.dataclass
+        class Call:
+            name: str
+
+            def __post_init__(self):
+                if not self.name:
+                    raise ValueError("no name")
+                self.trace = None
+                self.tries = 0
+
+        self.start(list[Call], "input", [Call("a"), Call("b"), Call("c")])
+        self.keeper.put()
+        for calls in self.readings():
+            self.assertEqual(vars(calls[2]), {"name": "c", "trace": None, "tries": 0})
+
+    def test_each_refusal_names_a_way_out(self):
+        def derived(self):
+            self.size = 0
+            self.size += len(self.name)
+
+        def conditional(self):
+            if self.name:
+                self.is_named = True
+
+        def chosen(self):
+            self.size = 1 if self.name else 0
+
+        class Private(BaseModel):
+            _size: int = 0
+
+        private, base = Private(), model(Any)
+        private._size = 1
+        classes = [
+            dataclasses.make_dataclass("Named", [("name", str)], namespace={"__post_init__": hook})
+            for hook in (derived, conditional, chosen)
+        ]
+        for hint, value, way_out in [
+            *((kind, kind("a"), 'validate="always"') for kind in classes),
+            (Private, private, 'validate="always"'),
+            (base, base(part=Decimal(1)), "model_dump"),
+            (base, base.model_construct(), "model_dump"),
+            (base, type("Derived", (base,), {})(part=1), "its subclass Derived: annotate that class"),
+        ]:
+            with self.subTest(value):
+                self.start(hint, "input", value)
+                self.assertRaisesRegex(chatroom.FailedError, way_out, self.keeper.put)
+
+
+def without_prefix(text):
+    if not text.startswith("ID-"):
+        raise ValueError("no prefix")
+    return text[3:]
+
+
+Id = Annotated[str, AfterValidator(without_prefix)]
+
+
+class ReleasedPrograms(Stored):
+    def passer(self, hint, find):
+        seen = []
+
+        @chatroom.entity
+        class Passer:
+            kept: Optional[hint] = None
+
+            def receive(self, ctx, value: hint) -> None:
+                self.kept = value
+                ctx.after(1).take(find(value))
+
+            def recall(self, ctx) -> None:
+                ctx.after(1).take(find(self.kept))
+
+            def build(self, ctx, data: dict) -> None:
+                ctx.after(1).take(find(hint(**data)))
+
+            def invent(self, ctx) -> None:
+                ctx.after(1).take(find(self.kept) + "0")
+
+            def take(self, ctx, id: Id) -> None:
+                seen.append(id)
+
+        return chatroom.Harness(Passer), seen
+
+    def test_a_validated_field_passes_the_same_validator_unchanged(self):
+        for seed in range(40):
+            with self.subTest(seed=seed):
+                hint, data, find = nested(Id, "ID-7", seed)
+                harness, seen = self.passer(hint, find)
+                passer = harness.get("Passer", "a")
+                passer.receive(value=data)
+                passer.recall()
+                passer.build(data=data)
+                self.assertRaisesRegex(chatroom.FailedError, "no prefix", passer.invent)
+                harness.advance(2)
+                self.assertEqual(seen, ["7"] * 3)
+
+    def test_a_field_without_that_validator_is_validated_when_it_is_passed(self):
+        for hint in (str, Annotated[str, AfterValidator(lambda text: text)], Union[Id, str]):
+            harness, _ = self.passer(model(hint), lambda value: value.part)
+            receive = harness.get("Passer", "a").receive
+            self.assertRaisesRegex(chatroom.FailedError, "no prefix", receive, value={"part": "7"})
+
+    def assign(self, hint, first, assigned):
+        kind = model(hint)
+        self.start(kind, "always", kind(part=first))
+        self.keeper.put()
+        self.seen["change"] = lambda kept: setattr(kept, "part", assigned)
+        self.keeper.change()
+        return next(self.readings()).part
+
+    def test_a_serializer_may_round_off_the_digits_that_a_constraint_rejects(self):
+        cents = PlainSerializer(lambda price: f"{price:.2f}")
+        price = Annotated[Decimal, Field(decimal_places=2, ge=0), cents]
+        with self.assertLogs("chatroom") as logs:
+            self.assertEqual(self.assign(price, 1, Decimal("17.991")), Decimal("17.99"))
+        self.assertIn("Holder.part", logs.output[0])
+        self.assertEqual(self.assign(list[price], [], [Decimal("0.126")]), [Decimal("0.13")])
+        self.assertEqual(self.assign(Annotated[Decimal, cents], 1, Decimal("17.991")), Decimal("17.991"))
+        self.assertRaisesRegex(chatroom.FailedError, "kept.part", self.assign, price, 1, Decimal("-1.001"))
+        masked = Annotated[Decimal, Field(decimal_places=2), PlainSerializer(lambda _: "0.00")]
+        self.assertRaisesRegex(chatroom.FailedError, "decimal places", self.assign, masked, 1, Decimal("17.991"))
