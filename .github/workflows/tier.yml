@@ -40,6 +40,12 @@ jobs:
           rustup component add clippy rustfmt
           apt-get update -qq
           apt-get install -qq -y python3-pip python3-venv
+      # The tests of confinement also run as an ordinary user, to whom Ubuntu's AppArmor denies user namespaces.
+      # A privileged container can change the host's setting.
+      - name: Allow user namespaces
+        run: |
+          setting=/proc/sys/kernel/apparmor_restrict_unprivileged_userns
+          if [ -e "$setting" ]; then echo 0 > "$setting"; fi
       - name: Install Python 2.7 for the lab's tools
         if: inputs.script == '.ci/release'
         run: |
