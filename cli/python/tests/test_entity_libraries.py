@@ -109,12 +109,23 @@ class Iterables(Stored):
             self.assertRaisesRegex(chatroom.InvalidError, r"prices\[1\]", self.keeper.enter, value={"prices": [1, "x"]})
 
     def test_an_assigned_iterator_is_stored_whole_or_refused(self):
-        kind = model(Iterable[int])
-        self.start(kind, "always", kind.model_construct(part=iter([1, 2])))
-        self.keeper.put()
-        self.assertEqual({tuple(value.part) for value in self.readings()}, {(1, 2)})
-        self.start(kind, "input", kind.model_construct(part=iter([1, 2])))
-        self.assertRaisesRegex(chatroom.FailedError, "part: expected a list", self.keeper.put)
+        for kind in map(model, [Iterable[int], list[int], set[int]]):
+            self.start(kind, "always", kind.model_construct(part=filter(None, [0, 1, 2])))
+            self.keeper.put()
+            self.assertEqual({tuple(value.part) for value in self.readings()}, {(1, 2)})
+            self.start(kind, "input", kind.model_construct(part=iter([1, 2])))
+            self.assertRaisesRegex(chatroom.FailedError, "part: expected a (list|set)", self.keeper.put)
+
+    def test_the_iterator_of_another_validator_is_stored_unless_it_has_been_read(self):
+        message = TypedDict("Message", {"calls": Iterable[str]})
+        validate = pydantic.TypeAdapter(message).validate_python
+        for mode in MODES:
+            self.start(message, mode, validate({"calls": ["a"]}))
+            self.keeper.put()
+            self.assertEqual(list(self.readings()), [{"calls": ["a"]}] * 12)
+            self.seen["value"] = validate({"calls": ["a"]})
+            next(self.seen["value"]["calls"])
+            self.assertRaisesRegex(chatroom.FailedError, "calls: .* has been read", self.keeper.put)
 
 
 class Decimals(unittest.TestCase):
@@ -129,6 +140,11 @@ class Decimals(unittest.TestCase):
                 instance = kind.load(f'{{"kept":{text},"items":{{"a":{text}}},"$version":{1 + seed % 2}}}')
                 self.assertEqual([str(find(value)) for value in (instance.kept, instance.items["a"])], [digits] * 2)
                 self.assertIn(f'"{digits}"', kind.dump(instance, {}))
+
+    def test_a_number_that_is_valid_only_as_a_float_is_read_with_a_warning(self):
+        kind = type_of(application(model(Annotated[Decimal, Field(decimal_places=2)]), {}, "always"))
+        with self.assertLogs("chatroom"):
+            self.assertEqual(kind.load('{"kept":{"part":19.989999999999998}}').kept.part, Decimal("19.99"))
 
 
 class Attributes(Stored):
@@ -167,6 +183,22 @@ class Attributes(Stored):
         self.keeper.put()
         for calls in self.readings():
             self.assertEqual(vars(calls[2]), {"name": "c", "trace": None, "tries": 0})
+        self.seen["change"] = lambda calls: setattr(calls[0], "tries", 1)
+        self.assertRaisesRegex(chatroom.FailedError, r"kept\[0\].tries: expected 0", self.keeper.change)
+
+    def test_a_property_that_the_constructor_sets_keeps_its_stored_value(self):
+        @dataclasses.dataclass
+        class Ticket:
+            code: str = ""
+            status = property(lambda self: self.code, lambda self, code: setattr(self, "code", code))
+
+            def __post_init__(self):
+                self.status = "open"
+
+        self.start(Ticket, "input", ticket := Ticket())
+        ticket.status = "closed"
+        self.keeper.put()
+        self.assertEqual({value.status for value in self.readings()}, {"closed"})
 
     def test_each_refusal_names_a_way_out(self):
         def derived(self):
@@ -219,8 +251,10 @@ class ReleasedPrograms(Stored):
             kept: Optional[hint] = None
 
             def receive(self, ctx, value: hint) -> None:
-                self.kept = value
                 ctx.after(1).take(find(value))
+
+            def keep(self, ctx, value: hint) -> None:
+                self.kept = value
 
             def recall(self, ctx) -> None:
                 ctx.after(1).take(find(self.kept))
@@ -239,10 +273,11 @@ class ReleasedPrograms(Stored):
     def test_a_validated_field_passes_the_same_validator_unchanged(self):
         for seed in range(40):
             with self.subTest(seed=seed):
-                hint, data, find = nested(Id, "ID-7", seed)
+                hint, data, find = nested(Union[int, Id] if seed % 2 else Id, "ID-7", seed)
                 harness, seen = self.passer(hint, find)
                 passer = harness.get("Passer", "a")
                 passer.receive(value=data)
+                passer.keep(value=data)
                 passer.recall()
                 passer.build(data=data)
                 self.assertRaisesRegex(chatroom.FailedError, "no prefix", passer.invent)
@@ -254,6 +289,48 @@ class ReleasedPrograms(Stored):
             harness, _ = self.passer(model(hint), lambda value: value.part)
             receive = harness.get("Passer", "a").receive
             self.assertRaisesRegex(chatroom.FailedError, "no prefix", receive, value={"part": "7"})
+
+    def test_a_field_of_a_pydantic_dataclass_passes_too(self):
+        kind = pydantic.dataclasses.dataclass(dataclasses.make_dataclass("Checked", [("part", Id)]))
+        harness, seen = self.passer(kind, lambda value: value.part)
+        harness.get("Passer", "a").receive(value={"part": "ID-7"})
+        harness.advance(2)
+        self.assertEqual(seen, ["7"])
+
+    def test_a_passed_field_must_meet_the_constraints_and_a_check_that_now_fails(self):
+        banned = set()
+
+        def check(text):
+            assert text not in banned, "banned"
+            return text
+
+        address = Annotated[str, AfterValidator(check)]
+        kind = model(address)
+
+        @chatroom.task(validate="input")
+        def abbreviate(task, to: Annotated[address, Field(max_length=1)]) -> None: ...
+
+        @chatroom.entity
+        class Mailer:
+            kept: kind = kind(part="ann")
+
+            def touch(self, ctx) -> None:
+                self.kept = kind(part="bob")
+
+            def start(self, ctx) -> None:
+                ctx.start(abbreviate)(self.kept.part)
+
+            def send(self, ctx) -> None:
+                ctx.after(1).mail(self.kept.part)
+
+            def mail(self, ctx, to: address) -> None: ...
+
+        mailer = chatroom.Harness(Mailer).get("Mailer", "a")
+        mailer.touch()
+        self.assertRaisesRegex(chatroom.FailedError, "at most 1", mailer.start)
+        mailer.send()
+        banned.add("bob")
+        self.assertRaisesRegex(chatroom.FailedError, "banned", mailer.send)
 
     def assign(self, hint, first, assigned):
         kind = model(hint)

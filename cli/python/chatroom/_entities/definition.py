@@ -16,6 +16,7 @@ from typing import Any, ClassVar, Literal, TypeVar, overload
 
 from . import maps, protocol, wire
 from .codec import ANY, NONE, Builder, Codec, Either, Fields, Mode, Modes, Unknown, default_of, infer, marks, trust
+from .codec.modes import loader_for
 from .defaults import closure, is_constant
 from .hints import of_class, of_function, unalias
 from .results import Result
@@ -373,6 +374,10 @@ class EntityType:
         return codecs
 
     @cached_property
+    def _loads(self) -> Callable[[str, str], Any]:
+        return loader_for([self._modes, *(codec.modes for codec in self.maps.values())])
+
+    @cached_property
     def _attributes(self) -> set[str]:
         return {*self.fields.codecs, *self.maps}
 
@@ -429,7 +434,7 @@ class EntityType:
         instance = object.__new__(self.cls)
         data, is_exact = {}, self.mode.is_exact
         if state:
-            data = self._modes.loads(state, self.name)
+            data = self._loads(state, self.name)
             is_exact = self._modes.is_exact(data)
             data = self.upgraded(data, is_exact=is_exact)
         items = {}

@@ -142,7 +142,7 @@ class Map(MutableMapping[str, V]):
         self._upgrade = upgrade
         self._name, self._place = "", "Map"
         self._codec: Codec = ANY
-        self._loads = marks.loads
+        self._loads: Callable[[str, str], Any] = marks.loads
         # Outside a call there is none, and nothing is stored.
         self._source: Source | None = None
         self._unknown: Unknown = {}

@@ -59,7 +59,7 @@ class Constrained(Codec):
 
     def decode(self, data: Any, unknown: Unknown) -> Any:
         value = self._plain.decode(data, unknown)
-        if self._is_exact and received.has(self._metadata, received.note(self._metadata, value)):
+        if self._is_exact and received.is_argument(self._metadata, received.note(self._metadata, value)):
             return value
         with checking(self.name):
             try:
@@ -107,7 +107,7 @@ class Passed(Codec):
     def encode(self, value: Any, unknown: Unknown) -> Any:
         data = self._plain.encode(value, unknown)
         value = self._plain.decode(data, {})
-        if received.has(self._metadata, value):
+        if received.is_argument(self._metadata, value) or received.is_field(self._metadata, value):
             return data
         try:
             once = self._unchecked.decode(data, {})

@@ -147,11 +147,12 @@ class ExactModel(Row):
             return self._encode(value, unknown)
         if missing := sorted(self.fields.codecs.keys() - value.__dict__.keys()):
             raise Mismatch(f"missing, expected {self.fields.codecs[missing[0]].name}{_WAY_OUT}", f".{missing[0]}")
+        if self._private:
+            self._check_private(value)
         data = self._encode(value, unknown)
         # A library may attach what its own `==` ignores, such as the id of a request.
-        if (name := self._unstored(value)) and not _is_equal(self.decode(data, {}), value):
-            problem = 'expected a field, a cached property, or validate="always", which lets validators derive it'
-            raise Mismatch(f"{problem}: a private attribute is not stored", f".{name}")
+        if (name := self._attached(value)) and not _is_equal(self.decode(data, {}), value):
+            raise Mismatch(f'expected only the fields that {self._title} declares, or validate="always"', f".{name}")
         return data
 
     def _encode(self, value: Any, unknown: Unknown) -> Any:
@@ -177,13 +178,15 @@ class ExactModel(Row):
                 raise _with_way_out(error) from None
         return data
 
-    def _unstored(self, value: Any) -> str | None:
+    def _check_private(self, value: Any) -> None:
+        defaults, private = self._private_defaults(value), value.__pydantic_private__ or {}
+        for name in self._private:
+            if (name in defaults, defaults.get(name)) != (name in private, private.get(name)):
+                problem = 'expected a field, a cached property, or validate="always", which lets validators derive it'
+                raise Mismatch(f"{problem}: a private attribute is not stored", f".{name}")
+
+    def _attached(self, value: Any) -> str | None:
         """Returns the name of an attribute that a reader would not get."""
-        if self._private:
-            defaults, private = self._private_defaults(value), value.__pydantic_private__ or {}
-            for name in self._private:
-                if (name in defaults, defaults.get(name)) != (name in private, private.get(name)):
-                    return str(name)
         for name in sorted(value.__dict__.keys() - self.fields.codecs.keys()):
             if not (name.startswith("__") or isinstance(getattr(self.kind, name, None), functools.cached_property)):
                 return str(name)

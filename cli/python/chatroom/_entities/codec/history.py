@@ -58,9 +58,8 @@ def begin(model: Any, verbatim: Collection[str] = ()) -> None:
     """Notes that a model has just been validated."""
     history = History(model.__pydantic_fields_set__)
     _set(model, "__pydantic_fields_set__", set(history))
-    history.model, history.verbatim = _copy_fields(model, _as_validated), verbatim
+    history.model, history.verbatim = _copy_fields(model, as_validated), verbatim
     _set(model, "__pydantic_fields_set__", history)
-    received.note_model(history.model)
 
 
 def snapshot(part: Any) -> Any:
@@ -68,7 +67,7 @@ def snapshot(part: Any) -> Any:
     return _copy(part, lambda record: _copy_fields(record, snapshot))
 
 
-def _as_validated(part: Any) -> Any:
+def as_validated(part: Any) -> Any:
     """As `snapshot`, but shares the copies that the models in it have, so that a constructor's cost stays small."""
     return _copy(part, lambda record: past.model if (past := of(record)) is not None else snapshot(record))
 
@@ -132,6 +131,7 @@ def _validated(model: Any) -> Any:
     with contextlib.suppress(Exception):
         if of(model) is None:
             begin(model)
+        received.note_built(as_validated(model))
     return model
 
 

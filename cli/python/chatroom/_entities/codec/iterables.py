@@ -6,21 +6,25 @@ import weakref
 from collections.abc import Iterator
 from typing import Any
 
+from ..wire import Mismatch
 from .core_schemas import Node, classes_of, complete, core, nodes_of, rebuilding
 from .parts import layout_of
+from .scalars import SCALARS
 
 # In the metadata of a node that was changed. Schemas share and copy their nodes.
 _LISTED = "chatroom_iterable"
+# Other iterators, such as `BytesIO`, may be values that have a serializer.
+_LAZY_MODULES = ("builtins", "itertools", "pydantic_core._pydantic_core")
 _REBUILT: weakref.WeakSet[type] = weakref.WeakSet()
 
 
-def has_iterables(schema: Node) -> bool:
+def _has_iterables(schema: Node) -> bool:
     return any(node["type"] == "generator" or _LISTED in (node.get("metadata") or ()) for node in nodes_of(schema))
 
 
 def use_lists(adapter: Any) -> None:
     """Changes a `TypeAdapter`, and the classes within it, since the application calls their constructors too."""
-    if has_iterables(schema := adapter.core_schema):
+    if _has_iterables(schema := adapter.core_schema):
         for kind in classes_of(schema):
             complete(kind)
             use_lists_in(kind)
@@ -31,7 +35,7 @@ def use_lists_in(kind: Any) -> None:
     """Changes a class, if pydantic validates it."""
     if vars(kind).get("__pydantic_complete__") and kind not in _REBUILT:
         _REBUILT.add(kind)
-        if has_iterables(schema := kind.__pydantic_core_schema__):
+        if _has_iterables(schema := kind.__pydantic_core_schema__):
             kind.__pydantic_validator__, kind.__pydantic_serializer__ = _compile(schema)
 
 
@@ -39,7 +43,7 @@ def _compile(schema: Node) -> tuple[Any, Any]:
     nodes = list(nodes_of(schema))
     for node in nodes:
         if node["type"] == "generator":
-            node.update(type="list", metadata={**(node.get("metadata") or {}), _LISTED: True})
+            node.update(type="list", strict=False, metadata={**(node.get("metadata") or {}), _LISTED: True})
     config = next((node["config"] for node in nodes if "config" in node and "cls" in node), None)
     with rebuilding(classes_of(schema)):
         return core().SchemaValidator(schema, config), core().SchemaSerializer(schema, config)
@@ -47,6 +51,8 @@ def _compile(schema: Node) -> tuple[Any, Any]:
 
 def drain(part: Any) -> Any:
     """Replaces the iterators that were assigned within a value by lists, in place, and returns the value."""
+    if type(part) in SCALARS:
+        return part
     if layout := layout_of(type(part)):
         for name in layout.keys:
             if (new := drain(old := getattr(part, name, None))) is not old:
@@ -57,6 +63,8 @@ def drain(part: Any) -> Any:
                 part[key] = new
     elif type(part) is tuple:
         return tuple(map(drain, part))
-    elif isinstance(part, Iterator):
+    elif isinstance(part, Iterator) and type(part).__module__ in _LAZY_MODULES:
+        if getattr(part, "index", 0):
+            raise Mismatch("expected a list, got pydantic's iterator, which has been read: call `list` on it first")
         return list(map(drain, part))
     return part

@@ -52,7 +52,13 @@ class ModelReader:
             # An agent or an import may spell a decimal as a number.
             may_have_digits = self.validators.has_decimals or trust.current() is trust.ACCEPTED
             if may_have_digits and (exact := rewrite(value, data, _keep_digits, leaf=Number)) != data:
-                return self._read(exact, is_open)
+                try:
+                    return self._read(exact, is_open)
+                except ValueError:
+                    if trust.current() is trust.ACCEPTED:
+                        raise
+                    # Only the nearest float meets a constraint, as with 19.989999999999998 and two decimal places.
+                    changes.replaced(type(value).__name__)
             return value
 
     def _read(self, data: Any, is_open: bool) -> Any:

@@ -217,7 +217,7 @@ class ModelWriter:
             if name not in getattr(history.of(value), "verbatim", ()) or name in history.assigned(value):
                 return marks.PARSED
             # Only version 0.1.2 stores it in this way, and its workers would take the serializer's output for the value.
-            text = f"{self._place(name)} was stored without its serializer, and stays so until it is assigned"
+            text = f"{self._place(name)} was stored without its serializer, and stays so until its value changes"
             changes.warn("serializer-skipped", self._place(name), text)
             return None
         direct = parse(bare.encode(part, None))

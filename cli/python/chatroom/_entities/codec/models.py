@@ -11,7 +11,7 @@ from typing import Any
 
 from ..hints import title_of
 from ..wire import expected
-from . import changes, history, iterables, plain, trust
+from . import changes, history, iterables, plain, received, trust
 from .adapters import adapter_for, checking, schema_of
 from .base import REFERENCE, Codec, Extra, Role, Schema, Schemas, Unknown
 from .model_reader import Bare, ModelReader
@@ -30,7 +30,6 @@ class Model(Codec):
         self._reader = ModelReader(self.name, self._adapter, bare, exact)
         self._is_plain = self._reader.validators.is_plain
         self.has_decimals = self._reader.validators.has_decimals
-        self._has_iterables = iterables.has_iterables(self._adapter.core_schema)
         self._pairs = self._reader.validators.code.pairs()
         writer = ModelWriter(self.name, hint, self._adapter, self._reader, bare)
         self._write = {Role.SHOWN: writer.show, Role.UNCHECKED: writer.output}.get(role, writer.write)
@@ -55,6 +54,8 @@ class Model(Codec):
     def _decode(self, data: Any, unknown: Unknown) -> Any:
         read = self._reader.read_input if self._is_input else self._reader.read
         value = read(data, is_open=unknown is not None)
+        if self._reader.validators.has_validators:
+            received.note_read(self._hint, history.as_validated(value))
 
         def keep_unknown(part: Any, data: Any) -> Any:
             layout = layout_of(type(part))
@@ -80,9 +81,9 @@ class Model(Codec):
         data = _attempt(self._plain.write, value) if self._plain else None
         if data is not None:
             return self._with_unknown(value, data, unknown) if unknown else data
-        if self._has_iterables:
-            with checking(self.name):
-                value = iterables.drain(value)
+        # A writer reads the value more than once.
+        with checking(self.name):
+            value = iterables.drain(value)
         if self._role is Role.STORED:
             return trust.run(trust.WRITTEN, changes.settled, self._encode, self._decode, value, unknown, self._pairs)
         return trust.run(trust.WRITTEN, self._encode, value, unknown)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from ..wire import Mismatch
@@ -65,8 +65,7 @@ class Modes(Generic[T]):
         self.refusal = mode.refusal(self.builder)
         # Without classes, both modes have the same data.
         self._marks = mode.is_exact and self.builder.has_classes
-        # Parses the JSON of a value. An import or an agent may spell a decimal as a number.
-        self.loads = loads_with_digits if self.builder.has_decimals else marks.loads
+        self.loads = loader_for([self])
 
     def _builder(self, is_exact: bool) -> Builder:
         checks = Checks.CONSTRAINTS if is_exact and self._checks is Checks.PASSED else self._checks
@@ -92,6 +91,11 @@ class Modes(Generic[T]):
         if self.refusal:
             raise Mismatch(self.refusal)
         return marks.make_exact(data) if self._marks else data
+
+
+def loader_for(parts: Iterable[Modes[Any]]) -> Callable[[str, str], Any]:
+    """Returns what parses JSON with these parts. An import or an agent may spell a decimal as a number."""
+    return loads_with_digits if any(part.builder.has_decimals for part in parts) else marks.loads
 
 
 class Either(Codec):

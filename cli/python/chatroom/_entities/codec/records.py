@@ -16,7 +16,7 @@ from typing import Any
 from ..defaults import initial_attributes, is_generated_init
 from ..hints import is_pydantic_field
 from ..wire import Mismatch, expected, message
-from . import changes, guesses, marks, trust
+from . import changes, guesses, iterables, marks, received, trust
 from .base import Codec, Extra, Role, Schema, Schemas, Unknown
 from .containers import each, tuple_schema
 from .parts import changed_fields, difference
@@ -173,7 +173,11 @@ class ExactDataclass(Row):
         self._declared = {"__orig_class__", *(field.name for field in fields)}
         self.fields.defaults = {field.name: default for field in fields if (default := default_of(field))}
         # A library's class may rely on attributes that are no fields.
-        self._initial = {name: item for name, item in initial_attributes(kind).items() if name not in self._declared}
+        self._initial = {
+            name: item
+            for name, item in initial_attributes(kind).items()
+            if name not in self._declared and not inspect.isdatadescriptor(inspect.getattr_static(kind, name, None))
+        }
         # Slots and properties take the place of the instance's dict.
         self._has_dict = bool(kind.__dictoffset__) and not any(
             inspect.isdatadescriptor(inspect.getattr_static(kind, field.name, None)) for field in fields
@@ -198,6 +202,10 @@ class ExactDataclass(Row):
         data = self.fields.encode(value, unknown)
         if not self._declared.issuperset(getattr(value, "__dict__", ())):
             self._check_attributes(value, self.decode(data, {}))
+            for name, item in self._initial.items():
+                if difference(item, getattr(value, name, item)):
+                    problem = f"expected {item!r}, since it is no field and is not stored"
+                    raise Mismatch(f'{problem}: declare a field, or let validate="always" reset it', f".{name}")
         return data
 
     def _is_ordinary(self) -> bool:
@@ -228,7 +236,7 @@ class Dataclass(ExactDataclass):
         super().__init__(kind, title, identity)
         fields = dataclasses.fields(kind)
         self._not_in_init = [field.name for field in fields if not field.init]
-        is_pydantic = hasattr(kind, "__pydantic_validator__")
+        self._is_pydantic = is_pydantic = hasattr(kind, "__pydantic_validator__")
         self.validates = is_pydantic or hasattr(kind, "__post_init__")
         # Pydantic runs no validator on a default, and few expect None.
         self._omitted = [field.name for field in fields if is_pydantic and field.init and _is_none(field.default)]
@@ -257,7 +265,7 @@ class Dataclass(ExactDataclass):
             for name in self.fields.optional:
                 if not hasattr(value, name):
                     raise Mismatch("missing, expected that the class's validation sets it", f".{name}")
-            return value
+            return self._noted(value)
         # The constructor may change its arguments.
         stored = {name: copy.copy(item) if type(item) in _MUTABLE else item for name, item in fields.items()}
         self._construct(value, fields)
@@ -268,6 +276,11 @@ class Dataclass(ExactDataclass):
             self._report(changed, names)
         for name in map(str, names):
             object.__setattr__(value, name, self.fields.codecs[name].decode(data[name], unknown))
+        return self._noted(value)
+
+    def _noted(self, value: Any) -> Any:
+        if self._is_pydantic:
+            received.note_read(self.kind, copy.copy(value))
         return value
 
     def _is_ordinary(self) -> bool:
@@ -356,6 +369,9 @@ class TypedDict(Record):
         try:
             for name, codec in self.fields.codecs.items():
                 if name in value:
+                    if type(value[name]).__name__ == "ValidatorIterator":
+                        # As in a message that the application's own `TypeAdapter` has validated.
+                        value[name] = iterables.drain(value[name])
                     data[name] = codec.encode(value[name], unknown)
                 elif name not in self.fields.optional:
                     raise Mismatch(f"missing, expected {codec.name}")

@@ -30,6 +30,10 @@ class Number(float):
     # The integer that it may stand for.
     whole: int | None = None
 
+    def __str__(self) -> str:
+        # An `upgrade` may make a decimal of it.
+        return self.text
+
 
 def _number(text: str) -> Number:
     number = Number(text)

@@ -45,6 +45,11 @@ def run(trust: Trust, read: Callable[..., T], *arguments: Any) -> T:
         _TRUST.reset(token)
 
 
+def has_overruled() -> bool:
+    """Returns whether this call has read data that failed a check."""
+    return bool(_OVERRULED.get())
+
+
 def overrules(error: Any) -> bool:
     """Returns whether data is read although the application's code has raised this, or has made pydantic raise it."""
     if current() is NONE or error is None:
