@@ -115,7 +115,7 @@ impl Summary {
                 ("never succeeded", "lets it succeed")
             }
             Some(_) => ("was refused every time", "lets it succeed"),
-            None => ("never ran", "reaches it"),
+            None => ("never ran", "reaches it within --horizon"),
         };
         let place = self.place();
         let text = format!("{outcome}{place}: add a workload that {remedy}, or run more seeds");
