@@ -1,4 +1,4 @@
-"""Makes the README's animated picture of `chatroom up`: `picture.py BINARY docs/images/up.webp`.
+"""Makes the manual's animated picture of `chatroom up`: `picture.py BINARY docs/images/up.webp`.
 
 Needs img2webp (Debian's package webp)."""
 
