@@ -83,6 +83,17 @@ enum Work {
     Restore(Restore),
 }
 
+impl Work {
+    /// Returns the version of the table of agents, if the round repeats calls that leaders accept
+    /// only while they have that version.
+    fn needed_version(&self) -> Option<u64> {
+        match self {
+            Self::Save(save) => save.needed_version(),
+            Self::Restore(restore) => restore.needed_version(),
+        }
+    }
+}
+
 impl Backups {
     pub(super) fn new(times: &Times) -> Self {
         Self {
@@ -195,6 +206,12 @@ impl Backups {
             return;
         };
         server.groups.timers.request_tick(cx.now());
+        let version = server.groups.directory.table.version;
+        let needed = job.work.as_ref().and_then(Work::needed_version);
+        if needed.is_some_and(|needed| needed != version) {
+            // The client's request is still open, and begins the work again.
+            self.end_work(cx, server, &mut job.work);
+        }
         while let Some((number, request)) = job.requests.front() {
             let Some(outcome) = self.poll_round(cx, server) else {
                 break;

@@ -8,7 +8,7 @@
 //! # Properties
 //! The independent checkers take from the servers' reports only what they can't see otherwise, such
 //! as where replicas and leaders are, which requests took effect, and why a link closed.
-//! docs/internals/testing.md has `true-errors`, `progress` and `bounded`, which hold for any
+//! docs/simulator/checks.md has `true-errors`, `progress` and `bounded`, which hold for any
 //! agents. The others are:
 //!
 //! - `lock-lasts`: A lock or lease never expires early: unless it is released, or lost with an

@@ -44,7 +44,10 @@ pub(super) struct Restore {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    Checking,
+    /// Asks the groups of this version of the cluster metadata whether they are empty.
+    Checking {
+        version: u64,
+    },
     Closing,
     /// Waits for a version of the cluster metadata after `version`, which gives the agents their
     /// ids from the backup.
@@ -109,7 +112,9 @@ impl Restore {
             first_id: id_after(manifest.first_id, id_at(groups.setup.incarnation, cx.now())),
             missing: addresses.collect(),
             manifest,
-            stage: Stage::Checking,
+            stage: Stage::Checking {
+                version: groups.directory.table.version,
+            },
             agents: BTreeMap::new(),
             groups: BTreeMap::new(),
         };
@@ -171,8 +176,21 @@ impl Restore {
         for group in self.groups.keys() {
             round.call(cx, *group, None, &call);
         }
-        self.stage = Stage::Checking;
+        self.stage = Stage::Checking {
+            version: table.version,
+        };
         Ok(())
+    }
+
+    pub(super) const fn needed_version(&self) -> Option<u64> {
+        match self.stage {
+            Stage::Checking { version } => Some(version),
+            Stage::Closing
+            | Stage::Adopting { .. }
+            | Stage::Ready
+            | Stage::Loading
+            | Stage::Opening => None,
+        }
     }
 
     const fn step<'a>(&self, number: u64, action: Action<'a>) -> Step<'a> {
@@ -225,21 +243,21 @@ impl Restore {
         let complete = count([1, 0]);
         let new = count([0, 1]);
         match self.stage {
-            Stage::Checking if complete == results.len() && resumes => {
+            Stage::Checking { .. } if complete == results.len() && resumes => {
                 return Ok(Some(DONE.into()));
             }
-            Stage::Checking if complete == results.len() => {
+            Stage::Checking { .. } if complete == results.len() => {
                 // The command of version 0.1.0 looks for these words.
                 return rejected(ALREADY_RESTORED);
             }
             // No interruption leaves this, since all groups begin before any completes. The complete
             // ones have gone on, and would take the others' next messages for duplicates.
-            Stage::Checking if complete > 0 && new > 0 && !self.manifest.is_isolated => {
+            Stage::Checking { .. } if complete > 0 && new > 0 && !self.manifest.is_isolated => {
                 return rejected(
                     "this backup was restored here before, and only some agents are empty again: restore each of those with --agent NAME",
                 );
             }
-            Stage::Checking => {
+            Stage::Checking { .. } => {
                 // For the same reason, a shard that has become empty since gets new streams to the
                 // agent's other shards.
                 self.mode.loads_own_streams &= complete == 0 || new == 0;

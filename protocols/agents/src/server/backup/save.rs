@@ -92,6 +92,10 @@ impl Save {
         }
     }
 
+    pub(super) fn needed_version(&self) -> Option<u64> {
+        (self.stage == Stage::Locating).then_some(self.directory.table.version)
+    }
+
     /// Takes the next step towards the copies, and at the end returns the manifest, which lists the
     /// backup's contents.
     pub(super) fn capture(&mut self, cx: &Cx<'_>, groups: &Groups, round: &mut Round) -> Progress {

@@ -25,6 +25,10 @@ const FRESH_IDS: &str = "fresh-ids";
 /// A backup must succeed if it is requested this long after the last fault, and every replica group
 /// has a majority.
 const RECOVERY: Duration = Duration::from_millis(10_000);
+/// A run must last this long after a backup was requested. Otherwise shrinking would turn any
+/// failure into a backup that had no time to finish.
+const BACKUP_TIME: Duration = Duration::from_millis(2_000);
+const NO_REPLY: &str = "no reply";
 
 /// Something that each `send` causes once: the agent that counts it, the prefix of the key under
 /// which it does so, and the verb.
@@ -72,7 +76,7 @@ fn require(
 fn ending(operator: &Connection) -> String {
     let mut replies = operator.read.whole.iter().map(|(_, reply)| reply);
     let last = replies.find(|reply| *reply == b"done" || reply.starts_with(b"error "));
-    last.map_or("no reply".into(), |reply| {
+    last.map_or(NO_REPLY.into(), |reply| {
         String::from_utf8_lossy(reply).into()
     })
 }
@@ -127,7 +131,9 @@ impl Checker {
                     parts: parts.map(Vec::from).collect(),
                 });
             } else {
-                let is_excused = *asked_at < self.phases.heal + RECOVERY || !self.keeps_quorums;
+                let is_excused = *asked_at < self.phases.heal + RECOVERY
+                    || !self.keeps_quorums
+                    || ending == NO_REPLY && self.phases.end < *asked_at + BACKUP_TIME;
                 require(is_excused, PROGRESS, || {
                     format!("a backup with a majority of each group ended with: {ending}")
                 })?;
