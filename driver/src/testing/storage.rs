@@ -223,10 +223,16 @@ struct Ledger {
 }
 
 impl Ledger {
+    fn connect(&self, host: Ipv4Addr) -> Client {
+        Client::new(host, self.sent.last().map_or(0, |id| id + 1))
+    }
+
     /// Sends additions in batches until the server is gone or `most` were acknowledged.
     fn add_until(&mut self, host: Ipv4Addr, most: u64) {
-        let first = self.sent.last().map_or(0, |id| id + 1);
-        let mut client = Client::new(host, first);
+        self.add_through(&mut self.connect(host), most);
+    }
+
+    fn add_through(&mut self, client: &mut Client, most: u64) {
         let begin = Instant::now();
         let mut count = 0;
         while count < most && client.add(100) {
@@ -280,11 +286,12 @@ pub fn kill_9_loses_no_acknowledged_record<R: Runtime>() {
         let found = Client::new(server.host, 0).ids();
         ledger.check(&found);
         assert!(found.len() >= round * 100, "so much was acknowledged");
-        let host = server.host;
-        // Acknowledge some records first, so that each round can detect a loss even on a slow host.
-        ledger.add_until(host, 100);
+        // On a slow host, the thread may start only after the kill. So connect and acknowledge some
+        // records first, which lets each round detect a loss.
+        let mut client = ledger.connect(server.host);
+        ledger.add_through(&mut client, 100);
         thread::scope(|scope| {
-            let adding = scope.spawn(|| ledger.add_until(host, u64::MAX));
+            let adding = scope.spawn(|| ledger.add_through(&mut client, u64::MAX));
             // Kill the server while it is busy, at a different time in each round.
             let begin = Instant::now();
             let run_time = Duration::from_millis(60 + 13 * round as u64);
