@@ -285,8 +285,9 @@ class Paxos(Master):
         try:
             self.ask_log(command.pid)   # it must know this before anything happens elsewhere
         except LabError:
-            # It may crash at once, on an earlier message whose record was stored late.
-            if not server.ended():
+            # It may crash at once, on an earlier message whose record was stored late. Its sockets
+            # close before its process ends.
+            if not poll(server.ended, self.limit(LEAVE_LIMIT)):
                 raise
 
     def finish(self):

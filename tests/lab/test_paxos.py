@@ -40,6 +40,38 @@ class Commands(unittest.TestCase):
             self.assertRaises(master.LabError, self.parse, line)
 
 
+class Exiting(object):
+    """A master and its only server, which refuses connections but whose process has yet to end."""
+    arm = paxos_lab.Paxos.__dict__["arm"]
+    foreign = False
+    agreed_at = deadline = 0
+
+    def __init__(self):
+        self.endings = iter([False, False, True])
+
+    def server(self, pid):
+        return self
+
+    def send(self, pid, text):
+        pass
+
+    def ask_log(self, pid):
+        raise paxos_lab.LabError(b"Master or testcase error!", "cannot connect")
+
+    def limit(self, seconds):
+        return paxos_lab.now() + seconds
+
+    def ended(self):
+        return next(self.endings)
+
+
+class Arming(unittest.TestCase):
+    def test_a_server_may_crash_at_once_and_take_a_moment_to_exit(self):
+        exiting = Exiting()
+        exiting.arm(Parsed().parse(b"2 crashAfterP1b"))
+        self.assertTrue(exiting.armed)
+
+
 class Acknowledgements(Bench):
     def test_an_awaited_message_is_sent_again_until_it_is_acknowledged(self):
         script = b"0 start 1 10000\n0 msg 7 a\n0 waitForAck 7\n0 get chatLog\n"
