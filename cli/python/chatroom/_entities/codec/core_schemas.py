@@ -69,6 +69,12 @@ def has_models(schema: Node) -> bool:
     return any(node["type"] in ("model", "definition-ref") for node in nodes_of(schema))
 
 
+def is_decimal(node: Node) -> bool:
+    """Pydantic 2.0 has no node for decimals, and a `PlainValidator` leaves one only for the serializer."""
+    written = node.get("serialization", {}).get("schema", {})
+    return "decimal" in (node["type"], written.get("type")) or getattr(node.get("cls"), "__name__", "") == "Decimal"
+
+
 def own_function(node: Node) -> Any:
     """Returns the function of a validator or a serializer, unless it is one of pydantic's."""
     function = node.get("function") if node.get("type", "").startswith("function-") else None

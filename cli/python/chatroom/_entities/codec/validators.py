@@ -21,6 +21,7 @@ from .core_schemas import (
     classes_of,
     core,
     has_models,
+    is_decimal,
     map_children,
     model_of,
     nodes_of,
@@ -121,7 +122,7 @@ class Validators:
         self.has_validators = any(map(validates, nodes))
         self.has_serializers = any(own_function(node.get("serialization", {})) for node in nodes)
         is_renamed = any(node.get(word) for node in nodes for word in _SERIALIZING)
-        self.has_decimals = any(node["type"] == "decimal" for node in nodes)
+        self.has_decimals = any(map(is_decimal, nodes))
         self.reads_clock = any("now_op" in node for node in nodes)
         self.is_strict = any(node.get("strict") or node.get("config", {}).get("strict") for node in nodes)
         has_set_of_models = any(node["type"] in ("set", "frozenset") and has_models(node) for node in nodes)
