@@ -127,6 +127,21 @@ class Iterables(Stored):
             next(self.seen["value"]["calls"])
             self.assertRaisesRegex(chatroom.FailedError, "calls: .* has been read", self.keeper.put)
 
+    def test_an_excluded_field_of_a_result_may_lead_back_to_its_parent(self):
+        class Node(BaseModel):
+            children: list["Node"] = Field(default_factory=list)
+            parent: Optional["Node"] = Field(None, exclude=True)
+
+        for validate in MODES:
+            @chatroom.entity(validate=validate)
+            class Tree:
+                def show(self, ctx) -> Node:
+                    root = Node()
+                    root.children.append(Node(parent=root))
+                    return root
+
+            self.assertEqual(chatroom.Harness(Tree).get("Tree", "a").show(), {"children": [{"children": []}]})
+
 
 class Decimals(unittest.TestCase):
     def test_a_stored_number_keeps_its_digits(self):

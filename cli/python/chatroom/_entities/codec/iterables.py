@@ -49,22 +49,28 @@ def _compile(schema: Node) -> tuple[Any, Any]:
         return core().SchemaValidator(schema, config), core().SchemaSerializer(schema, config)
 
 
-def drain(part: Any) -> Any:
+def drain(part: Any, seen: dict[int, object] | None = None) -> Any:
     """Replaces the iterators that were assigned within a value by lists, in place, and returns the value."""
     if type(part) in SCALARS:
         return part
+    # An excluded field of a result may lead back to its parent. An entry holds its part, so that no id is reused.
+    seen = {} if seen is None else seen
+    if id(part) in seen:
+        return part
+    if not isinstance(part, (tuple, Iterator)):
+        seen[id(part)] = part
     if layout := layout_of(type(part)):
         for name in layout.keys:
-            if (new := drain(old := getattr(part, name, None))) is not old:
+            if (new := drain(old := getattr(part, name, None), seen)) is not old:
                 object.__setattr__(part, name, new)
     elif isinstance(part, (dict, list)):
         for key, old in part.items() if isinstance(part, dict) else enumerate(part):
-            if (new := drain(old)) is not old:
+            if (new := drain(old, seen)) is not old:
                 part[key] = new
     elif type(part) is tuple:
-        return tuple(map(drain, part))
+        return tuple(drain(item, seen) for item in part)
     elif isinstance(part, Iterator) and type(part).__module__ in _LAZY_MODULES:
         if getattr(part, "index", 0):
             raise Mismatch("expected a list, got pydantic's iterator, which has been read: call `list` on it first")
-        return list(map(drain, part))
+        return [drain(item, seen) for item in part]
     return part
