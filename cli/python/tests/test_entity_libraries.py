@@ -8,7 +8,7 @@ import itertools
 import json
 import random
 import unittest
-from collections.abc import Iterable
+from collections.abc import Generator, Iterable
 from decimal import Decimal
 from typing import Annotated, Any, Generic, Optional, TypeVar, Union
 
@@ -107,6 +107,26 @@ class Iterables(Stored):
             self.keeper.enter(value={"prices": [1, 2]})
             self.assertEqual({tuple(value.prices) for value in self.readings()}, {(1, 2)})
             self.assertRaisesRegex(chatroom.InvalidError, r"prices\[1\]", self.keeper.enter, value={"prices": [1, "x"]})
+
+    def test_next_takes_an_item_as_from_the_iterator_of_pydantic(self):
+        for seed, hint in enumerate([Iterable[str], Generator[str, None, None], Union[int, Iterable[str]]] * 8):
+            hint, data, find = nested(hint, ["a", "b"], seed)
+            self.start(hint, "always")
+            self.keeper.enter(value=data)
+            for value in (hint(**data), next(self.readings())):
+                self.assertEqual((next(find(value)), list(find(value))), ("a", ["b"]))
+                self.assertEqual([next(find(value), None) for _ in "ab"], ["b", None])
+
+    def test_a_constructor_takes_any_iterable_unless_a_union_has_its_type(self):
+        for validate, given in itertools.product(MODES, [{"a": 1, "b": 2}, "ab", ("a", "b"), {"a": 1, "b": 2}.keys()]):
+            kind = model(Iterable[str])
+            self.start(kind, validate)
+            self.seen["value"] = kind(part=given)
+            self.keeper.put()
+            self.assertEqual([value.part for value in self.readings()], [["a", "b"]] * 12)
+        kind = model(Union[Iterable[str], str])
+        self.start(kind, "always")
+        self.assertEqual(kind(part="ab").part, "ab")
 
     def test_an_assigned_iterator_is_stored_whole_or_refused(self):
         for kind in map(model, [Iterable[int], list[int], set[int]]):

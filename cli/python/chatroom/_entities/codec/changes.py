@@ -12,7 +12,7 @@ from typing import Any, TypeVar
 from ..warning import NamedWarning
 from ..wire import Mismatch, expected
 from .base import Convert, Unknown
-from .parts import COLLECTIONS, Difference, differences, layout_of
+from .parts import COLLECTIONS, Difference, differences, kind_of, layout_of
 
 T = TypeVar("T")
 
@@ -110,11 +110,13 @@ def _has_same_data(written: Any, read: Any) -> bool:
         return is_retyped(written.root if layout.is_root else fields, read)
     if isinstance(written, dict) and isinstance(read, dict):
         return is_retyped(list(written.values()), list(read.values()))
-    if type(written) is type(read) or read is None or isinstance(written, Iterator):
+    if kind_of(written) is kind_of(read) or read is None:
         return False
     if isinstance(written, COLLECTIONS) and isinstance(read, COLLECTIONS):
         is_set = isinstance(written, (set, frozenset))
         return len(written) == len(read) if is_set else is_retyped(list(written), list(read))
+    if isinstance(written, Iterator):
+        return False
     as_data = importlib.import_module("pydantic_core").to_jsonable_python
     try:
         return bool(as_data(written) == as_data(read))

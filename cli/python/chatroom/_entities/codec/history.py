@@ -14,11 +14,11 @@ from typing import Any
 
 from . import received
 from .core_schemas import complete
-from .parts import changed_fields, layout_of
+from .parts import Items, changed_fields, layout_of
 from .scalars import SCALARS
 
 _set = object.__setattr__
-_COPIED = frozenset([list, tuple, set, frozenset, collections.deque, bytearray])
+_COPIED = frozenset([list, Items, tuple, set, frozenset, collections.deque, bytearray])
 _WATCHED: weakref.WeakSet[type] = weakref.WeakSet()
 
 

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import weakref
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 from ..wire import Mismatch
-from .core_schemas import Node, classes_of, complete, core, nodes_of, rebuilding
-from .parts import layout_of
+from .core_schemas import Node, classes_of, complete, core, map_children, nodes_of, rebuilding
+from .parts import Items, layout_of
 from .scalars import SCALARS
 
 # In the metadata of a node that was changed. Schemas share and copy their nodes.
@@ -18,8 +18,28 @@ _LAZY_MODULES = ("builtins", "itertools", "pydantic_core._pydantic_core")
 _REBUILT: weakref.WeakSet[type] = weakref.WeakSet()
 
 
+def is_iterable(node: Node) -> bool:
+    return node["type"] == "generator" or _LISTED in (node.get("metadata") or ())
+
+
 def _has_iterables(schema: Node) -> bool:
-    return any(node["type"] == "generator" or _LISTED in (node.get("metadata") or ()) for node in nodes_of(schema))
+    return any(map(is_iterable, nodes_of(schema)))
+
+
+def making_items(original: Node) -> Node:
+    """Returns the schema for a validator, in which an `Iterable` accepts what pydantic's does, and makes `Items`."""
+    node = map_children(original, making_items)
+    if not is_iterable(node):
+        return node
+    schemas = core().core_schema
+    reference = node.pop("ref", None)
+    # A union then prefers a member that takes a string or a mapping as it is.
+    lax = schemas.lax_or_strict_schema(schemas.no_info_before_validator_function(_listed, node), node, strict=False)
+    return dict(schemas.no_info_after_validator_function(Items, schemas.json_or_python_schema(node, lax), ref=reference))
+
+
+def _listed(value: Any) -> Any:
+    return list(value) if isinstance(value, (str, bytes, bytearray, Mapping)) else value
 
 
 def use_lists(adapter: Any) -> None:
@@ -46,7 +66,7 @@ def _compile(schema: Node) -> tuple[Any, Any]:
             node.update(type="list", strict=False, metadata={**(node.get("metadata") or {}), _LISTED: True})
     config = next((node["config"] for node in nodes if "config" in node and "cls" in node), None)
     with rebuilding(classes_of(schema)):
-        return core().SchemaValidator(schema, config), core().SchemaSerializer(schema, config)
+        return core().SchemaValidator(making_items(schema), config), core().SchemaSerializer(schema, config)
 
 
 def drain(part: Any, seen: dict[int, object] | None = None) -> Any:

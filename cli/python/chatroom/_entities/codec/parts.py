@@ -15,6 +15,20 @@ _SEQUENCES = (list, tuple, collections.deque)
 COLLECTIONS = (*_SEQUENCES, set, frozenset)
 
 
+class Items(list[Any]):
+    """The value of a field that is annotated as `Iterable`. Programs may call `next` on it, as on pydantic's."""
+
+    def __next__(self) -> Any:
+        if not self:
+            raise StopIteration
+        return self.pop(0)
+
+
+def kind_of(value: Any) -> type:
+    """Returns the type of a value. A list that was assigned comes back as `Items`, which is no change."""
+    return list if type(value) is Items else type(value)
+
+
 class Layout:
     """The fields of a model or a dataclass, and their keys in its data."""
 
@@ -123,7 +137,7 @@ def differences(written: Any, read: Any) -> Iterator[Difference]:
             pairs += [(f".{name}", "set", "unset") for name in dropped_fields(written, read)]
     elif isinstance(written, dict) and isinstance(read, dict) and written.keys() == read.keys():
         pairs = ((f"[{key!r}]", part, read[key]) for key, part in written.items())
-    elif isinstance(written, _SEQUENCES) and type(written) is type(read) and len(written) == len(read):
+    elif isinstance(written, _SEQUENCES) and kind_of(written) is kind_of(read) and len(written) == len(read):
         pairs = ((f"[{at}]", part, again) for at, (part, again) in enumerate(zip(written, read)))
     else:
         if not _is_equal(written, read):

@@ -21,6 +21,7 @@ from . import marks
 from .adapters import DUMP_OPTIONS, pydantic
 from .containers import in_order
 from .core_schemas import Node, core, has_models
+from .iterables import is_iterable
 from .scalars import SCALARS, STRING, Number
 
 Function = Callable[[Any], Any]
@@ -249,7 +250,7 @@ def _compound(node: Node, child: Callable[[Node], Converter]) -> Converter | Non
         return Converter(_json, _json)
     if kind == "nullable":
         return Converter(*map(_optional, child(node["schema"])))
-    if kind in _COLLECTIONS:
+    if kind in _COLLECTIONS and not is_iterable(node):
         return _collection(node, _COLLECTIONS[kind], child(node["items_schema"]))
     if kind == "tuple" and node.get("variadic_item_index") == 0 and len(node["items_schema"]) == 1:
         return _collection(node, tuple, child(node["items_schema"][0]))
