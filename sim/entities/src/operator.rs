@@ -215,12 +215,19 @@ impl<'a> Operator<'a> {
                 network.counts.hit(what);
                 self.end_restore(network);
             }
-            // The feed has got new data first, or an earlier attempt has completed the restore.
-            (Some(Operation::Restore(_)), ..) if reply.starts_with(b"error rejected") => {
+            (Some(Operation::Restore(_)), ..) if self.is_final_refusal(reply) => {
                 self.end_restore(network)
             }
             _ => self.retry_at = now + BACKOFF,
         }
+    }
+
+    /// Returns whether the feed is missing, has got new data first, or was restored by an earlier
+    /// attempt. Like `chatroom restore`, the operator goes on if a server has yet to hear of the feed.
+    fn is_final_refusal(&self, reply: &[u8]) -> bool {
+        let has_feed = self.wanted.agents.iter().any(|agent| agent.name == FEED);
+        let is_stale = has_feed && reply.starts_with(b"error rejected this grid has no agent");
+        reply.starts_with(b"error rejected") && !is_stale
     }
 
     fn continue_restore(&mut self, network: &mut Network, index: usize) {

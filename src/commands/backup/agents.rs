@@ -66,6 +66,10 @@ impl Interruption {
 /// Runs `begin` and then `transfer` at one server after the other. Gives up after an error that is
 /// not transient, or after [`ATTEMPTS`] transfers. Also gives up if `begin` keeps failing for
 /// `timeout`, but not before it has tried every server.
+///
+/// A server that was down or cut off may refuse to begin, because it has yet to hear of an agent.
+/// So a refusal is final only when every server has been tried. After a transient error, which may
+/// have left agents closed to their clients, it counts as transient too.
 fn with_failover<T>(
     config: &Config,
     timeout: Duration,
@@ -78,6 +82,7 @@ fn with_failover<T>(
     let mut tried = 0;
     // What a server has said explains more than that another one is down.
     let mut refusal = None;
+    let mut was_interrupted = false;
     loop {
         let (address, server) = &servers[tried % servers.len()];
         tried += 1;
@@ -87,6 +92,7 @@ fn with_failover<T>(
             transfers += 1;
             transfer(&mut frames, &begun).map(|()| begun)
         });
+        let has_connected = attempt.is_ok();
         let error = match attempt {
             Ok(Err(Interruption::Server(error))) => refusal.insert(error).clone(),
             Ok(result) => return result,
@@ -98,11 +104,15 @@ fn with_failover<T>(
             ErrorCode::Expired,
         ]
         .contains(&error.code);
-        let is_late = transfers == before && tried >= servers.len() && since.elapsed() >= timeout;
-        if !is_transient || is_late || transfers == ATTEMPTS {
+        was_interrupted |= is_transient && has_connected;
+        let has_begun = transfers > before;
+        let is_refused = !has_begun && matches!(error.code, ErrorCode::Rejected | ErrorCode::Full);
+        let is_late = since.elapsed() >= timeout || is_refused && !was_interrupted;
+        let is_exhausted = !has_begun && tried >= servers.len() && is_late;
+        if !(is_transient || is_refused) || is_exhausted || transfers == ATTEMPTS {
             return Err(error.into());
         }
-        if transfers > before {
+        if has_begun {
             since = Instant::now();
             let why = escape_untrusted(&error.message);
             print_error(format!("warning: starting over: {address}: {why}\n").as_bytes());
@@ -434,5 +444,56 @@ impl Restore {
             &format!("restored {}", count(store.size().0, "key")),
             &manifest.notes,
         )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ErrorCode::{Rejected, Unavailable};
+    use std::io::Write;
+    use std::net::{SocketAddr, TcpListener};
+
+    /// Starts a server that only greets its clients.
+    fn greeter() -> SocketAddr {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap();
+        std::thread::spawn(move || {
+            for mut client in listener.incoming().flatten() {
+                client.write_all(b"5-codes11-status id=0").unwrap();
+                let _ = io::copy(&mut client, &mut io::sink());
+            }
+        });
+        address
+    }
+
+    /// Lets `begin` fail with each of `codes` and then succeed, in a grid of three servers. Returns
+    /// the outcome and the number of attempts.
+    fn attempt(codes: &[ErrorCode]) -> (Result<(), ErrorCode>, usize) {
+        let config = Config::new([greeter(), greeter(), greeter()]).unwrap();
+        let mut attempts = 0;
+        let begin = |_: &mut Frames| {
+            attempts += 1;
+            let code = codes.get(attempts - 1);
+            code.map_or(Ok(()), |code| Err(Error::new(*code, "no").into()))
+        };
+        let outcome = with_failover(&config, Duration::MAX, begin, |_, ()| Ok(()));
+        let outcome = outcome.map_err(|why| match why {
+            Interruption::Server(error) => error.code,
+            Interruption::Local(_) => unreachable!(),
+        });
+        (outcome, attempts)
+    }
+
+    #[test]
+    fn a_refusal_is_final_once_every_server_has_been_asked() {
+        assert_eq!(attempt(&[Rejected; 2]), (Ok(()), 3));
+        assert_eq!(attempt(&[Rejected; 3]), (Err(Rejected), 3));
+    }
+
+    #[test]
+    fn after_an_interruption_servers_get_time_to_hear_of_an_agent() {
+        let codes = [Unavailable, Rejected, Rejected, Rejected];
+        assert_eq!(attempt(&codes), (Ok(()), 5));
     }
 }
