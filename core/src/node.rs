@@ -4,6 +4,7 @@
 
 mod advice;
 mod calls;
+mod decoder;
 mod durable;
 mod erased;
 mod hosted;

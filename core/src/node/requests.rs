@@ -1,17 +1,19 @@
 //! Passes the requests of clients to the protocol, and applies backpressure to the clients.
 
+use super::decoder::{Decoder, unread};
 use super::erased::{AnyProtocol, Features, Input, Request, Unhandled};
 use super::{AnyNode, MASTERS, MAX_MESSAGE_LIMIT, Phase};
 use crate::clients::{Client, SMALL_BUFFER, SlotRequest, Wait};
 use crate::config::Limits;
 use crate::error_code::ErrorCode;
 use crate::event::CloseReason;
-use crate::foreign::{self, HTTP_PREFIX};
-use crate::frame::{NoFrame, TooLong, has_valid_lines, trimmed};
+use crate::foreign;
+use crate::frame::{NoFrame, has_valid_lines, trimmed};
 use crate::timers::Timer;
 use alloc::format;
 use alloc::string::String;
 use chatroom_machine::{Conn, Duration, ListenerId, Rights, Role};
+use core::ops::ControlFlow;
 
 impl AnyNode<'_> {
     /// The node does not know the commands of a hosted service.
@@ -66,40 +68,62 @@ impl AnyNode<'_> {
 
     /// Handles a client's input until the client is backpressured or has to wait for a connection
     /// slot.
-    pub(super) fn read_client(&mut self, conn: Conn, mut bytes: &[u8]) {
+    pub(super) fn read_client(&mut self, conn: Conn, bytes: &[u8]) {
         if self.clients.budget.is_overshot() && self.defer_if_congested(conn, bytes) {
             return;
         }
-        let Some(client) = self.clients.get_mut(conn) else {
+        let Some(client) = self.choose_framing(conn, bytes) else {
             return;
         };
-        // The first byte decides whether the client uses frames.
-        let framed = match (client.framed, bytes.first()) {
-            (Some(framed), _) => framed,
-            (None, None) => return,
-            (None, Some(_)) if foreign::is_tls(bytes) => {
-                let out = &mut self.out;
-                return self.clients.end(out, conn, CloseReason::Tls, false);
-            }
-            (None, Some(_)) => begins_frames(self.features, &self.protocol, bytes),
-        };
-        if framed && client.framed.is_none() {
-            client
-                .framer
-                .extend(self.protocol.longest_frame(&self.limits));
-        }
-        client.framed = Some(framed);
         let rights = client.rights;
-        let mut framer = core::mem::take(&mut client.framer);
-        let mut skipping = client.skipping;
-        let received = framer.len() + bytes.len();
+        let mut decoder = Decoder::take(client);
+        let received = decoder.buffered() + bytes.len();
         // The buffered input is about to be consumed, and must not count against its own replies.
         self.clients.count_input(conn);
         let broadcasts = self.out.counters.broadcasts;
         let backlog = self.storage_backlog();
         self.limits.text = self.mesh.max_client_message;
+        let reading = self.handle_requests(conn, rights, &mut decoder, bytes);
+        if reading.is_continue() {
+            let added_output =
+                self.out.counters.broadcasts != broadcasts || self.storage_backlog() > backlog;
+            self.apply_backpressure(conn, decoder, received, added_output);
+        }
+    }
+
+    /// Lets a client's first byte decide whether it sends lines or frames. Returns the client, unless
+    /// it has sent nothing yet or is closed.
+    fn choose_framing(&mut self, conn: Conn, bytes: &[u8]) -> Option<&mut Client> {
+        let client = self.clients.get_mut(conn)?;
+        if client.framed.is_none() {
+            bytes.first()?;
+            if foreign::is_tls(bytes) {
+                let out = &mut self.out;
+                self.clients.end(out, conn, CloseReason::Tls, false);
+                return None;
+            }
+            let is_framed = begins_frames(self.features, &self.protocol, bytes);
+            if is_framed {
+                let longest = self.protocol.longest_frame(&self.limits);
+                client.framer.extend(longest);
+            }
+            client.framed = Some(is_framed);
+        }
+        self.clients.get_mut(conn)
+    }
+
+    /// Handles the requests in `bytes` until the client must wait, and leaves the others with it.
+    /// Breaks if the client is gone or the node has halted.
+    fn handle_requests(
+        &mut self,
+        conn: Conn,
+        rights: Option<Rights>,
+        decoder: &mut Decoder,
+        mut bytes: &[u8],
+    ) -> ControlFlow<()> {
+        let is_framed = decoder.is_framed;
         // One check of the whole input is several times faster than one for each line.
-        let text = if framed {
+        let text = if is_framed {
             ""
         } else {
             str::from_utf8(bytes).unwrap_or_default()
@@ -107,116 +131,114 @@ impl AnyNode<'_> {
         let mut clean = None;
         let mut are_clean =
             |rest| !text.is_empty() || *clean.get_or_insert_with(|| has_valid_lines(rest));
-        loop {
-            if skipping {
-                skipping = if framed {
-                    !framer.skip_frame(&mut bytes)
-                } else {
-                    !framer.skip(&mut bytes)
-                };
-                if skipping {
-                    break;
-                }
-            }
+        while decoder.skip_overlong(&mut bytes) {
             if self.must_wait(conn) && !bytes.is_empty() {
                 if let Some(client) = self.clients.get_mut(conn) {
                     client.unprocessed = bytes.to_vec();
                 }
                 break;
             }
-            let next = if framed {
-                framer.next_frame(&mut bytes)
-            } else {
-                framer
-                    .next(&mut bytes)
-                    .map_err(|TooLong| NoFrame::TooLong(0))
-            };
-            let input = match next {
+            let input = match decoder.next(&mut bytes) {
                 Ok(Some(input)) => input,
                 Ok(None) => break,
                 Err(NoFrame::TooLong(length)) => {
-                    if !framed && foreign::is_http_request(&framer.begin(bytes, HTTP_PREFIX)) {
-                        let out = &mut self.out;
-                        return self.clients.end(out, conn, CloseReason::Http, false);
-                    }
-                    let most = self.clients.longest();
-                    let reason = if framed {
-                        let most = most.max(self.protocol.longest_frame(&self.limits));
-                        format!("a frame of {length} bytes: expected at most {most}")
-                    } else {
-                        format!("a line longer than {most} bytes")
-                    };
-                    self.refuse(conn, ErrorCode::TooLong, &reason);
-                    skipping = true;
+                    self.refuse_overlong(conn, decoder, length, bytes)?;
                     continue;
                 }
                 Err(NoFrame::NoLength) => {
                     let why = "invalid frame: expected LENGTH-BYTES, as in 6-status";
-                    let reason = CloseReason::Malformed;
-                    let code = ErrorCode::Invalid;
-                    let out = &mut self.out;
-                    self.clients.dismiss(out, conn, reason, code, why);
+                    let (reason, code) = (CloseReason::Malformed, ErrorCode::Invalid);
+                    self.clients.dismiss(&mut self.out, conn, reason, code, why);
                     break;
                 }
             };
-            let request = if framed {
+            let request = if is_framed {
                 Input::Frame(input)
             } else {
                 line(trimmed(input), text)
             };
-            let broadcasts_before = self.out.counters.broadcasts;
+            let broadcasts = self.out.counters.broadcasts;
             if !self.handle_request(conn, request, rights) {
-                let unprocessed = if framed {
-                    [format!("{}-", input.len()).as_bytes(), input, bytes].concat()
-                } else {
-                    [input, b"\n", bytes].concat()
-                };
-                framer.done();
                 if let Some(client) = self.clients.get_mut(conn)
                     && client.waits_for_slot()
                 {
-                    client.unprocessed = unprocessed;
+                    client.unprocessed = unread(is_framed, input, bytes);
                 }
+                decoder.done();
                 break;
             }
             // The client has the right to send more of what it has just broadcast.
             if let Some(command) = self.features.broadcast_command
-                && !framed
+                && !is_framed
                 && !bytes.is_empty()
-                && self.out.counters.broadcasts > broadcasts_before
+                && self.out.counters.broadcasts > broadcasts
                 && request.bytes().starts_with(command.as_bytes())
                 && are_clean(bytes)
             {
                 bytes = &bytes[self.read_broadcasts(conn, command, bytes)..];
             }
-            framer.done();
-            let gone = self.clients.at(conn.slot()).is_none();
-            if gone || self.phase == Phase::Halted {
-                return;
+            decoder.done();
+            if self.clients.at(conn.slot()).is_none() || self.phase == Phase::Halted {
+                return ControlFlow::Break(());
             }
         }
-        let added_output =
-            self.out.counters.broadcasts != broadcasts || self.storage_backlog() > backlog;
+        ControlFlow::Continue(())
+    }
+
+    /// Refuses a line, or a frame of `length` bytes, that is too long. Breaks if it has closed the
+    /// client instead, because that speaks HTTP.
+    #[cold]
+    fn refuse_overlong(
+        &mut self,
+        conn: Conn,
+        decoder: &Decoder,
+        length: u64,
+        rest: &[u8],
+    ) -> ControlFlow<()> {
+        if decoder.is_at_http(rest) {
+            let out = &mut self.out;
+            self.clients.end(out, conn, CloseReason::Http, false);
+            return ControlFlow::Break(());
+        }
+        let most = self.clients.longest();
+        let reason = if decoder.is_framed {
+            let most = most.max(self.protocol.longest_frame(&self.limits));
+            format!("a frame of {length} bytes: expected at most {most}")
+        } else {
+            format!("a line longer than {most} bytes")
+        };
+        self.refuse(conn, ErrorCode::TooLong, &reason);
+        ControlFlow::Continue(())
+    }
+
+    /// Ends a read of `received` bytes, and pauses the client if it must wait. Only a client that has
+    /// `added_output` waits for the peers and the disk.
+    fn apply_backpressure(
+        &mut self,
+        conn: Conn,
+        decoder: Decoder,
+        received: usize,
+        added_output: bool,
+    ) {
         let congested = self.protocol.is_full()
             || added_output
                 && (self.has_storage_backlog() || self.mesh.congested_until().is_some());
         let backpressured = self.must_wait(conn);
-        if let Some(client) = self.clients.get_mut(conn) {
-            let handled = received.saturating_sub(framer.len() + client.unprocessed.len());
-            framer.free_if_empty();
-            client.framer = framer;
-            client.skipping = skipping;
-            client.blocked |= congested;
-            self.clients.count_input(conn);
-            if congested {
-                self.clients.budget.overshoot += handled;
-            }
-            if handled > 0 {
-                self.clients.end_turn(conn);
-            }
-            if congested || backpressured || self.clients.needs_turn(conn) {
-                self.clients.pause(&mut self.out, conn);
-            }
+        let Some(client) = self.clients.get_mut(conn) else {
+            return;
+        };
+        let handled = received.saturating_sub(decoder.buffered() + client.unprocessed.len());
+        decoder.put_back(client);
+        client.blocked |= congested;
+        self.clients.count_input(conn);
+        if congested {
+            self.clients.budget.overshoot += handled;
+        }
+        if handled > 0 {
+            self.clients.end_turn(conn);
+        }
+        if congested || backpressured || self.clients.needs_turn(conn) {
+            self.clients.pause(&mut self.out, conn);
         }
     }
 
