@@ -23,16 +23,17 @@ Name = tuple[str, ...]
 TOKEN = re.compile(r"""//[^\n]*|b?r(#*)".*?"\1|"(?:\\.|[^"\\])*"|'(?:\\.[^']*|[^'\\])'|(\w+|::|\S)""", re.DOTALL)
 TEST_ONLY = ["#", "[", "cfg", "(", "test", ")", "]"]
 
-# The modules that implement entities. Generic code reaches them through the traits in `extension`.
+# The modules that implement entities. Generic code reaches them through `INTERFACE`.
 ENTITY_MODULES = ("entities", "entity_host")
+INTERFACE = ("entities", "extension")
 # For each of these modules and for their protocol's crate, the only other modules that may import it.
 IMPORTERS = {
-    # `built_in` connects the traits to their implementation. The others only add to the crate's public API.
+    # `built_in` recognizes the type. The others only add to the crate's public API.
     "entities": {"built_in", "crate", "backup", "backup::opening", "server::injected_bugs"},
     # The server owns the host, and passes connections and events to it.
     "entity_host": {"server", "server::commands", "server::denials", "server::entities", "server::report"},
     # These build replies that the host sends to its clients.
-    "chatroom_entity_protocol": {"extension::findings", "server::scrub"},
+    "chatroom_entity_protocol": {"findings", "server::scrub"},
 }
 
 
@@ -126,13 +127,14 @@ def boundary_errors(modules: dict[Name, Module]) -> Iterator[str]:
         if name and name[0] in ENTITY_MODULES:
             continue
         for path in sorted(set(module.paths)):
-            target = home(modules, name, path)
+            if (target := home(modules, name, path)) == INTERFACE and path[-1] not in modules[target].uses:
+                continue
             # `home` stops at the module that imports an item from another crate.
             imported = next((modules[target].uses[part] for part in path if part in modules[target].uses), path)
             crates = {path[0], imported[0]}.difference(ENTITY_MODULES)
             owners = IMPORTERS.keys() & {*target[:1], *crates}
             if any(("::".join(name) or "crate") not in IMPORTERS[owner] for owner in owners):
-                yield f"error: {module.file} uses {'::'.join(path)}: reach entities through the module `extension`"
+                yield f"error: {module.file} uses {'::'.join(path)}: reach entities through `entities::extension`"
 
 
 def cycle_errors(modules: dict[Name, Module]) -> Iterator[str]:

@@ -7,20 +7,20 @@ from pathlib import Path
 
 LINT = runpy.run_path(str(Path(__file__).resolve().parents[2] / "tools/import_cycles.py"))["main"]
 CRATE = {
-    "lib": "mod built_in; mod entities; mod entity_host; mod extension; mod state; pub use entities::entity_type;",
+    "lib": "mod built_in; mod entities; mod entity_host; mod findings; mod state; pub use entities::entity_type;",
     "built_in": "pub(crate) use crate::entities::Entities;",
-    "entities": "use crate::extension::Extension; use chatroom_entity_protocol::Command;",
+    "entities": "pub(crate) mod extension; use crate::findings::Findings; use chatroom_entity_protocol::Command;",
     "entity_host": "use crate::entities::Entities;",
-    "extension": "pub(crate) mod findings;",
-    "extension/findings": "pub(crate) use chatroom_entity_protocol::Failure;",
-    "state": "use crate::extension::{Extension, findings::Findings};",
+    "entities/extension": "use super::Entities; pub(crate) use chatroom_entity_protocol::Command;",
+    "findings": "pub(crate) use chatroom_entity_protocol::Failure;",
+    "state": "use crate::{entities::extension::Extension, findings::Findings};",
 }
 
 
 class ImportLint(unittest.TestCase):
     def lint(self, **changed):
         with tempfile.TemporaryDirectory() as source:
-            Path(source, "extension").mkdir()
+            Path(source, "entities").mkdir()
             for module, code in {**CRATE, **changed}.items():
                 Path(source, f"{module}.rs").write_text(code)
             return LINT(Path(source)) or ""
@@ -40,7 +40,9 @@ class ImportLint(unittest.TestCase):
             # Re-exports don't hide where an item comes from.
             "use crate::entity_type;",
             "use crate::built_in::Entities;",
-            "use crate::extension::findings::Failure;",
+            "use crate::findings::Failure;",
+            "use crate::entities::extension::Entities;",
+            "use crate::entities::extension::Command;",
         ]:
             with self.subTest(code):
                 self.assertRegex(self.lint(state=code), r"state\.rs uses .*: reach entities through")

@@ -2,8 +2,8 @@
 
 use crate::agent_type::{AgentType, AnyAgent};
 use crate::composition::AgentSpec;
-use crate::entities::{Entities, EntityExtension};
-use crate::extension::{BucketExtension, Extension, Policy};
+use crate::entities::Entities;
+use crate::entities::extension::{BucketExtension, Extension};
 use crate::types::{Locks, Store, unframe};
 use core::any::Any;
 
@@ -20,12 +20,8 @@ impl AgentSpec {
 }
 
 impl dyn AnyAgent {
-    pub(crate) fn extension(&self) -> Option<&impl BucketExtension> {
-        (self as &dyn Any).downcast_ref::<Entities>()
-    }
-
-    pub(crate) fn extension_mut(&mut self) -> Option<&mut impl BucketExtension> {
-        (self as &mut dyn Any).downcast_mut::<Entities>()
+    pub(crate) fn extension(&self) -> Option<BucketExtension<'_>> {
+        BucketExtension::of(self as &dyn Any)
     }
 }
 
@@ -40,16 +36,16 @@ impl AgentType {
         self.is_built_in || self.is_store()
     }
 
-    pub(crate) fn extension(&self) -> Option<&impl Extension> {
-        self.is::<Entities>().then_some(&EntityExtension)
+    pub(crate) fn is_entity_type(&self) -> bool {
+        self.is::<Entities>()
     }
 
-    pub(crate) fn policy(&self) -> Policy {
-        self.extension().map(Extension::policy).unwrap_or_default()
+    pub(crate) fn extension(&self) -> Option<Extension> {
+        self.is_entity_type().then_some(Extension)
     }
 
     pub(crate) fn has_quota(&self) -> bool {
-        self.is_store() || self.extension().is_some()
+        self.is_store() || self.is_entity_type()
     }
 
     /// Returns the name of the route in an [`Output::Send`](crate::Output::Send) of this type.

@@ -1,7 +1,6 @@
 //! The configuration of a grid's agents, and its validation.
 
 use crate::agent_type::AgentType;
-use crate::extension::Extension;
 use crate::keys::BUCKETS;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -209,7 +208,7 @@ impl Composition {
     pub(crate) fn with_implicit_routes(mut self) -> Self {
         let connected = self.agents.iter().filter(|agent| {
             self.kind(&agent.kind)
-                .is_some_and(|kind| kind.policy().has_implicit_routes)
+                .is_some_and(|kind| kind.is_entity_type())
         });
         let names: BTreeSet<_> = connected.map(|agent| agent.name.clone()).collect();
         for agent in self

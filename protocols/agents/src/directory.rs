@@ -4,7 +4,6 @@
 
 use crate::agent::{BucketAddress, Key};
 use crate::agent_type::AgentType;
-use crate::extension::Extension;
 use crate::format::Format;
 use crate::keys::{GroupId, bucket_of};
 use crate::settings::{Settings, Target};

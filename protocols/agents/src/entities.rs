@@ -25,7 +25,7 @@ pub mod driver;
 mod effects;
 mod erase;
 mod events;
-mod extension;
+pub(crate) mod extension;
 mod fingerprint;
 #[cfg(any(feature = "_simulation", not(feature = "_server-only")))]
 mod flawed;
@@ -58,7 +58,6 @@ pub(crate) mod traces;
 mod upgrades;
 mod versions;
 
-pub(crate) use extension::EntityExtension;
 #[cfg(any(feature = "_simulation", not(feature = "_server-only")))]
 pub use flawed::ENTITY_BUGS;
 pub(crate) use indexes::Definition;

@@ -87,7 +87,7 @@ mod epoch;
 mod event;
 #[cfg(any(feature = "_simulation", not(feature = "_server-only")))]
 pub mod examples;
-mod extension;
+mod findings;
 mod format;
 mod frame;
 #[cfg(any(feature = "_simulation", not(feature = "_server-only")))]

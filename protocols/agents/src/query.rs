@@ -1,7 +1,7 @@
 //! Queries: reads that a client's server sends to a replica instead of the log, and their results.
 
 use crate::codec::{Read, Write};
-use crate::extension::findings::Findings;
+use crate::findings::Findings;
 use crate::keys::GroupId;
 use alloc::string::String;
 use alloc::vec::Vec;

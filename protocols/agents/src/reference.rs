@@ -509,10 +509,10 @@ impl Reference {
             return;
         };
         let directory = self.directory_of(server);
-        // In an extension's protocol, replies carry a tag and have no order.
+        // In the entities' protocol, replies carry a tag and have no order.
         let is_ordered = directory
             .find(agent)
-            .is_none_or(|index| directory.agents[index].kind.extension().is_none());
+            .is_none_or(|index| !directory.agents[index].kind.is_entity_type());
         let agent = directory.find(agent).and_then(|index| {
             Some((
                 Arc::clone(&directory.agents[index].name),

@@ -1,4 +1,7 @@
-//! Implements the [interface](crate::extension) through which generic code uses entities.
+//! What generic code needs from entities beyond the trait [`Agent`](crate::Agent), so that
+//! replication, routing and backups need not know their messages or records.
+//!
+//! `tools/import_cycles.py` rejects imports that bypass this module.
 
 use super::Entities;
 use super::buckets::{ENTITY_BUCKETS, entity_bucket_of, entity_buckets};
@@ -6,8 +9,7 @@ use super::idempotency::{EXPECTED_RETENTION, RETENTION, parse_retention};
 use super::quota::MESSAGE_LIMIT;
 use super::records::{Kind, owner_of};
 use super::search::search;
-use crate::extension::findings::Findings;
-use crate::extension::{BucketExtension, Extension, Policy};
+use crate::findings::Findings;
 use crate::format::Format;
 use crate::settings::Settings;
 use alloc::format;
@@ -20,75 +22,79 @@ use chatroom_replica::usage::Usage;
 use chatroom_store::{Scan, ScanPage};
 use core::any::Any;
 
-pub(crate) struct EntityExtension;
+/// What the entity type as a whole adds to an agent type.
+#[derive(Clone, Copy)]
+pub(crate) struct Extension;
 
-impl Extension for EntityExtension {
-    fn policy(&self) -> Policy {
-        Policy {
-            needs_workers: true,
-            has_implicit_routes: true,
-            awaits_replies: true,
-            numbers_events_by_epoch: true,
-            queries_read_clock: true,
-            is_scrubbed: true,
-            backups_need_format: true,
-        }
-    }
-
-    fn check_shards(&self, shards: u32) -> Result<(), String> {
+impl Extension {
+    /// Validates the configured number of shards.
+    pub(crate) fn check_shards(self, shards: u32) -> Result<(), String> {
         if shards > ENTITY_BUCKETS.into() {
             return Err(format!("expected 1 to {ENTITY_BUCKETS} for an entity type"));
         }
         Ok(())
     }
 
-    fn check_attribute(&self, name: &str, value: &str) -> Option<(bool, &'static str)> {
+    /// Returns whether an attribute is valid and what is expected, or `None` if it is a plain size.
+    pub(crate) fn check_attribute(self, name: &str, value: &str) -> Option<(bool, &'static str)> {
         (name == RETENTION).then(|| (parse_retention(value).is_some(), EXPECTED_RETENTION))
     }
 
-    fn buckets(&self, is_sharded: bool) -> impl Iterator<Item = u16> {
+    /// Returns the buckets that an agent uses.
+    pub(crate) fn buckets(self, is_sharded: bool) -> impl Iterator<Item = u16> {
         entity_buckets(is_sharded)
     }
 
-    fn bucket_of(&self, key: &[u8]) -> u16 {
+    /// Returns the bucket of a key in a sharded agent.
+    pub(crate) fn bucket_of(self, key: &[u8]) -> u16 {
         entity_bucket_of(key)
     }
 
-    fn route_name<'a>(&self, route: &'a str) -> &'a str {
+    /// Strips from a route whatever the handler has appended to its configured name.
+    pub(crate) fn route_name(self, route: &str) -> &str {
         // An entity appends a tab and its callback, which come back as the port of the reply.
         route.split_once('\t').map_or(route, |(name, _)| name)
     }
 
-    fn plain_request_error(&self, name: &str) -> String {
+    /// Returns the error for a plain request to the agent `name`. Clients must use the extension's own
+    /// protocol, in which replies carry a tag and may arrive in any order.
+    pub(crate) fn plain_request_error(self, name: &str) -> String {
         format!(
             "{name} is an entity type: expected `chatroom entity call`, or a client of entities"
         )
     }
 
-    fn is_overdrawn(&self, usage: Usage) -> bool {
+    /// Returns whether a shard is too full for messages from other agents.
+    pub(crate) fn is_overdrawn(self, usage: Usage) -> bool {
         usage.used / MESSAGE_LIMIT > usage.quota
     }
 
-    fn erased_key<'a>(&self, message: &'a [u8]) -> Option<&'a str> {
+    /// Returns the key whose data a client's message erases, if any.
+    pub(crate) fn erased_key(self, message: &[u8]) -> Option<&str> {
         let AdminCommand::Erase { key } = AdminCommand::parse(message)? else {
             return None;
         };
         Some(key)
     }
 
-    fn redact(&self, text: &[u8]) -> Option<Vec<u8>> {
+    /// Returns a replacement for a reply that may contain erased data.
+    pub(crate) fn redact(self, text: &[u8]) -> Option<Vec<u8>> {
         let withdrawn = Outcome::Error(Code::Uncertain, "the reply was dropped in an erasure");
         (text != reply::OK.as_bytes()).then(|| withdrawn.encode().into())
     }
 
-    fn retry_erasure(&self, key: &str, in_transit: &[u8]) -> Option<Vec<u8>> {
+    /// If a message in transit would recreate the erased `key`, returns the reply that makes the client
+    /// repeat the erasure.
+    pub(crate) fn retry_erasure(self, key: &str, in_transit: &[u8]) -> Option<Vec<u8>> {
         let call = AgentCall::parse(in_transit).ok()?;
         let unfinished = Outcome::Ok("a call is on its way to the entity");
         (call.key == key).then(|| unfinished.encode().into())
     }
 
-    fn find<'a>(
-        &self,
+    /// Runs a [search](crate::query::Query::Find) on the states of a shard's buckets. Returns the result
+    /// and the number of lookups, or `None` if the request is malformed.
+    pub(crate) fn find<'a>(
+        self,
         states: impl Iterator<Item = &'a dyn Any>,
         request: &str,
         after: &[u8],
@@ -100,7 +106,9 @@ impl Extension for EntityExtension {
         Some(search(&buckets, &find, after, deployed, usage))
     }
 
-    fn observe(&self, state: Option<&dyn Any>, command: &str) -> Option<(String, bool)> {
+    /// Returns the value that `command` would read in a bucket's state, and whether the command is
+    /// already in the log. Returns `None` if the command is malformed.
+    pub(crate) fn observe(self, state: Option<&dyn Any>, command: &str) -> Option<(String, bool)> {
         let command = Command::parse(command.as_bytes(), Syntax::V3).ok()?;
         let (key, call) = command.call()?;
         let Some(entities) = state.and_then(|state| state.downcast_ref::<Entities>()) else {
@@ -108,70 +116,98 @@ impl Extension for EntityExtension {
         };
         Some((entities.state(key).into(), entities.has_had(key, call)))
     }
-}
 
-impl BucketExtension for Entities {
-    fn quota_used(&self) -> usize {
-        self.used()
-    }
-
-    fn restore_streamed(&mut self, mut part: &[u8], is_first: bool, is_last: bool) -> Option<()> {
+    /// Restores into a bucket's `state` what one call of [`snapshot_part`](crate::Agent::snapshot_part) has written,
+    /// or returns `None` if it is invalid.
+    pub(crate) fn restore_streamed(
+        state: &mut dyn Any,
+        mut part: &[u8],
+        is_first: bool,
+        is_last: bool,
+    ) -> Option<()> {
+        let entities = state.downcast_mut::<Entities>()?;
         if is_first {
-            self.read_header(&mut part)?;
+            entities.read_header(&mut part)?;
         }
-        self.records.read_part(&mut part, usize::MAX)?;
+        entities.records.read_part(&mut part, usize::MAX)?;
         if is_last {
-            self.inject_lost_mailboxes();
+            entities.inject_lost_mailboxes();
         }
         Some(())
     }
+}
 
-    fn has_data(&self) -> bool {
+/// The state of one bucket of entities, as far as generic code may see it.
+#[derive(Clone, Copy)]
+pub(crate) struct BucketExtension<'s>(&'s Entities);
+
+impl<'s> BucketExtension<'s> {
+    pub(crate) fn of(agent: &'s dyn Any) -> Option<Self> {
+        agent.downcast_ref().map(Self)
+    }
+
+    /// Returns how many bytes count against the shard's quota.
+    pub(crate) fn quota_used(self) -> usize {
+        self.0.used()
+    }
+
+    /// Returns whether a restore would overwrite any data.
+    pub(crate) fn has_data(self) -> bool {
         // Subscribers reconnect by themselves, and their polls must not prevent a restore.
-        self.has_had_calls()
+        self.0.has_had_calls()
     }
 
-    fn has_delays(&self) -> bool {
-        self.records.has_delays()
+    /// Returns whether a pending timer ends a delay that the application has chosen.
+    pub(crate) fn has_delays(self) -> bool {
+        self.0.records.has_delays()
     }
 
-    fn frees_space(&self, port: &str, message: &[u8]) -> bool {
-        self.is_drained_by(port, message)
+    /// Returns whether even an [overdrawn](Extension::is_overdrawn) shard should accept a message.
+    pub(crate) fn frees_space(self, port: &str, message: &[u8]) -> bool {
+        self.0.is_drained_by(port, message)
     }
 
-    fn queues_behind<'a>(
-        &self,
+    /// Returns the key of a client's message, if the message would only join a queue of at least `ahead`
+    /// others for that key.
+    pub(crate) fn queues_behind(
+        self,
         format: Format,
-        message: &'a [u8],
+        message: &[u8],
         ahead: usize,
-    ) -> Option<&'a str> {
+    ) -> Option<&str> {
         let key = str::from_utf8(Command::routing_key(message)).ok()?;
-        let is_queued = self.mailbox_len(key) >= ahead
+        let is_queued = self.0.mailbox_len(key) >= ahead
             && Command::parse(message, format.into()).is_ok_and(|command| command.call().is_some());
         is_queued.then_some(key)
     }
 
-    fn is_busy(&self, key: &str) -> bool {
-        !self.is_idle(key)
+    /// Returns whether any message for `key` is queued or running.
+    pub(crate) fn is_busy(self, key: &str) -> bool {
+        !self.0.is_idle(key)
     }
 
-    fn scan(&self, scan: &Scan, page: &mut ScanPage) {
-        self.list(scan, page);
+    /// Adds the keys that match `scan` to a page.
+    pub(crate) fn scan(self, scan: &Scan, page: &mut ScanPage) {
+        self.0.list(scan, page);
     }
 
-    fn settings_timer(&self, old: &Settings, new: &Settings) -> Option<Vec<u8>> {
+    /// Returns the payload of a timer, if the bucket must react to a change of the agent's settings.
+    pub(crate) fn settings_timer(self, old: &Settings, new: &Settings) -> Option<Vec<u8>> {
         let has_changed = old.attributes.get(RETENTION) != new.attributes.get(RETENTION);
         has_changed.then(|| Wakeup::Retention.to_string().into())
     }
 
-    fn awaited_routes(&self) -> impl Iterator<Item = &str> {
-        self.records
+    /// Returns the routes on which callbacks wait for a reply.
+    pub(crate) fn awaited_routes(self) -> impl Iterator<Item = &'s str> {
+        self.0
+            .records
             .first_of_each(Kind::Awaited as u8, &[])
             .map(|first| owner_of(first.key))
     }
 
-    fn abandoning_timer(&self, route: &str, cause: &str) -> Vec<u8> {
-        let last = self.last_number;
+    /// Returns the payload of a timer that fails the callbacks now waiting on `route`.
+    pub(crate) fn abandoning_timer(self, route: &str, cause: &str) -> Vec<u8> {
+        let last = self.0.last_number;
         Wakeup::Abandon { route, last, cause }.to_string().into()
     }
 }

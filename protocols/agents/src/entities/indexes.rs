@@ -9,7 +9,7 @@ use super::records::{Kind, owner_of, text};
 use super::{Bug, Entities, json};
 use crate::agent::Turn;
 use crate::codec::{Read, Write};
-use crate::extension::findings::{read_description, write_description};
+use crate::findings::{read_description, write_description};
 use crate::keys::{hash, mix};
 use crate::types::Store;
 use alloc::format;

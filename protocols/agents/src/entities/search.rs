@@ -14,7 +14,7 @@ use super::collation::{NULL, expected, sort_key};
 use super::indexes::{Definition, MAX_SORT_KEY, lack_of_room, read_entry, shortened, work_for};
 use super::records::{Kind, owner_of};
 use super::{Bug, Entities};
-use crate::extension::findings::{Findings, Page, Row, compare};
+use crate::findings::{Findings, Page, Row, compare};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::vec::Vec;

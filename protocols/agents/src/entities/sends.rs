@@ -119,7 +119,7 @@ impl Entities {
         }
     }
 
-    /// Handles an [abandoning timer](crate::extension::BucketExtension::abandoning_timer).
+    /// Handles an [abandoning timer](super::extension::BucketExtension::abandoning_timer).
     pub(super) fn abandon_route(
         &mut self,
         turn: &mut Turn<'_>,

@@ -5,7 +5,7 @@
 //! position is safe to search from.
 
 use crate::entities::still_building;
-use crate::extension::findings::Findings;
+use crate::findings::Findings;
 use crate::keys::{hash, mix};
 use crate::query::Query;
 use alloc::collections::BTreeSet;

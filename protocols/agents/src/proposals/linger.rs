@@ -4,7 +4,6 @@
 //! would wait behind its sync. So while a leader has only such calls to propose, they *linger* in its
 //! queue. They keep their order, and nobody has been told that they are accepted.
 
-use crate::extension::BucketExtension;
 use crate::message::Entry;
 use crate::state::State;
 use alloc::string::String;

@@ -21,8 +21,9 @@ pub(super) fn new_epoch(env: &ReplicaEnv<'_>) -> u64 {
     } else {
         tagged(mix(unique, uptime))
     };
+    // Event numbers derive from the epoch, which must show whether a state replaces an earlier one.
     if env.format.has_successor_epochs()
-        && env.scope.agent.kind.policy().numbers_events_by_epoch
+        && env.scope.agent.kind.is_entity_type()
         && may_replace_state(env)
     {
         succeeding(epoch)

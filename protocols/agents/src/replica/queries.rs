@@ -179,10 +179,7 @@ impl Replica {
     /// Entities' queries see the leader's clock, of which a crash loses what is not in the log. So
     /// that what has expired stays so, the log follows the clock while queries come.
     pub(super) fn log_time_for_queries(&mut self, env: ReplicaEnv<'_>) {
-        if env.format.has_query_clock()
-            && self.leads()
-            && env.scope.agent.kind.policy().queries_read_clock
-        {
+        if env.format.has_query_clock() && self.leads() && env.scope.agent.kind.is_entity_type() {
             self.proposals.refresh_time(env.now);
         }
     }

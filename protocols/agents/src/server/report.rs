@@ -56,7 +56,7 @@ impl Report<'_> {
             .values()
             .map(|group| self.groups.directory.agent_of(*group));
         let agent = agents.find(|agent| {
-            agent.kind.policy().needs_workers && !self.entities.has_supervisor(&agent.name)
+            agent.kind.is_entity_type() && !self.entities.has_supervisor(&agent.name)
         })?;
         Some(&agent.name)
     }

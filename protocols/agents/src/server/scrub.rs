@@ -258,7 +258,7 @@ impl Scrubber {
         let mut agents = groups.directory.agents.iter();
         match self.due_at {
             Some(at) if at <= now => self.is_due |= self.scrubbed != fingerprint(groups),
-            None if !self.is_manual && agents.any(|agent| agent.kind.policy().is_scrubbed) => {
+            None if !self.is_manual && agents.any(|agent| agent.kind.is_entity_type()) => {
                 self.requested += u64::from(core::mem::take(&mut self.has_restarted));
             }
             Some(_) | None => return,

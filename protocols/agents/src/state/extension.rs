@@ -2,7 +2,7 @@
 
 use super::{Bucket, Scope, State};
 use crate::agent::BucketAddress;
-use crate::extension::{BucketExtension, Extension};
+use crate::entities::extension::{BucketExtension, Extension};
 use crate::message::{AgentMessage, Endpoint, OutboxEntry};
 use crate::settings::Settings;
 use crate::types::Store;
@@ -20,7 +20,7 @@ impl Bucket {
 }
 
 impl State {
-    pub(crate) fn extension(&self, bucket: u16) -> Option<&impl BucketExtension> {
+    pub(crate) fn extension(&self, bucket: u16) -> Option<BucketExtension<'_>> {
         self.buckets.get(&bucket)?.agent.extension()
     }
 
@@ -33,7 +33,7 @@ impl State {
     /// Replaces a bucket's unacknowledged replies before an erasure. Those for a server that is down
     /// stay until it returns, and don't say which key they are from. A client that has not got its
     /// reply yet asks again.
-    pub(super) fn withdraw_replies(&mut self, extension: &impl Extension, bucket: u16) {
+    pub(super) fn withdraw_replies(&mut self, extension: Extension, bucket: u16) {
         let Some(bucket) = self.buckets.get_mut(&bucket) else {
             return;
         };
@@ -56,7 +56,7 @@ impl State {
     /// arrive. A key that calls itself would otherwise come back.
     pub(super) fn unfinished_erasure(
         &self,
-        extension: &impl Extension,
+        extension: Extension,
         own: BucketAddress,
         key: &str,
     ) -> Option<Vec<u8>> {

@@ -10,7 +10,6 @@ use super::{Bucket, Scope, State, bucket_address};
 use crate::agent::{Address, Origin, Output, Turn};
 use crate::agent_type::{AgentType, AnyAgent, Outcome};
 use crate::epoch::first_id;
-use crate::extension::{BucketExtension, Extension};
 use crate::query::{Observation, QueryResult, ReadReply};
 use crate::types::Store;
 use alloc::collections::BTreeMap;

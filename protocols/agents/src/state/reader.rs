@@ -2,7 +2,7 @@
 
 use super::{Garbage, State};
 use crate::codec::Read;
-use crate::extension::BucketExtension;
+use crate::entities::extension::Extension;
 use crate::types::Store;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -127,8 +127,8 @@ impl StreamReader {
                     }
                     continue;
                 }
-                if let Some(extension) = bucket.agent_mut().extension_mut() {
-                    extension.restore_streamed(part, is_first, is_last)?;
+                if bucket.agent.extension().is_some() {
+                    Extension::restore_streamed(bucket.agent_mut(), part, is_first, is_last)?;
                 } else {
                     let store = bucket.agent_as_mut::<Store>()?.key_value_mut();
                     if store.restore_blocks(part)? != (part.len(), is_last) {

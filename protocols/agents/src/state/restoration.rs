@@ -13,8 +13,8 @@ use crate::agent::BucketAddress;
 use crate::agent_type::AnyAgent;
 use crate::backup_format::{Record, Section};
 use crate::codec::{Read, Write};
+use crate::entities::extension::BucketExtension;
 use crate::epoch::{epoch_from, first_id, succeeding};
-use crate::extension::BucketExtension;
 use crate::message::{Action, Step};
 use crate::types::Store;
 use alloc::format;
@@ -241,7 +241,7 @@ impl State {
     fn clear(&mut self, scope: Scope<'_>, step: Step<'_>, effects: &mut Effects) {
         self.epoch = epoch_from(step.first_id, scope.group.id);
         let kind = self.kind(scope);
-        if step.mode.renumbers_events && kind.policy().numbers_events_by_epoch {
+        if step.mode.renumbers_events && kind.is_entity_type() {
             self.epoch = succeeding(self.epoch);
         }
         for bucket in self.buckets.values_mut() {

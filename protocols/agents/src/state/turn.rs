@@ -11,7 +11,6 @@ use crate::agent::{Address, BucketAddress, Origin, Output, Turn};
 use crate::agent_type::{AnyAgent, Outcome};
 use crate::directory::Agent;
 use crate::event::Observed;
-use crate::extension::Extension;
 use crate::format::Format;
 use crate::message::{Endpoint, OutboxEntry, Refusal};
 use crate::probe::Probe;
@@ -384,7 +383,7 @@ impl State {
         let settings = Arc::clone(&self.settings);
         let Some(targets) = settings.routes.get(scope.agent.kind.route_name(route)) else {
             // The route was removed after the server had checked it, and a callback may be waiting.
-            if scope.agent.kind.policy().awaits_replies {
+            if scope.agent.kind.is_entity_type() {
                 let own = Address::new(Origin::Agent(bucket_address(scope, id), route.into()));
                 self.answer(
                     id,

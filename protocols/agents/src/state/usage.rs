@@ -1,7 +1,7 @@
 //! Adds up the sizes of the key buckets that share a shard's quota, in a store or an entity type.
 
 use super::{Bucket, Scope, State};
-use crate::extension::BucketExtension;
+use crate::entities::extension::BucketExtension;
 use crate::types::{Machine, Store};
 use chatroom_paxos::OrderedChat;
 use chatroom_replica::StateMachine;

@@ -3,7 +3,6 @@
 use super::effects::{send, start};
 use super::{HOUR, MINUTE, ask, report};
 use crate::entities::Entities;
-use crate::extension::BucketExtension;
 use crate::harness::Alone;
 use alloc::collections::VecDeque;
 use alloc::format;
@@ -83,7 +82,7 @@ impl Loop {
     fn assert_empty(&mut self) {
         self.wait(HOUR.times(2));
         assert_eq!(self.0.agent.used(), 0, "{:?}", self.0.agent);
-        assert!(!self.0.agent.has_delays());
+        assert!(!self.0.agent.records.has_delays());
     }
 }
 

@@ -3,7 +3,6 @@
 use super::background_tasks::commit;
 use super::{HOUR, MINUTE, ask, report};
 use crate::entities::Entities;
-use crate::extension::BucketExtension;
 use crate::harness::Alone;
 use alloc::format;
 use alloc::vec::Vec;
@@ -36,7 +35,7 @@ fn dates_fire_in_order_in_steps_and_never_early() {
     let host = &mut Alone::default();
     let timers = (0..100).map(|name| format!("at|{name}|{}|ring|{{}}", 200 - name));
     commit(host, &(timers.collect::<Vec<_>>().join("|") + "|cancel|0"));
-    assert!(!host.agent.has_delays());
+    assert!(!host.agent.records.has_delays());
     host.wait(HOUR);
     assert!(fire(host, 100, "ok|0").is_empty());
     assert_eq!(fire(host, 101, "ok|0"), [101]);

@@ -2,7 +2,7 @@
 
 use super::{HOUR, ask, report};
 use crate::entities::Entities;
-use crate::extension::BucketExtension;
+use crate::entities::extension::BucketExtension;
 use crate::harness::Alone;
 use alloc::format;
 use alloc::string::String;
@@ -99,13 +99,25 @@ fn a_callback_gets_one_result_although_a_restored_receiver_replies_again() {
     let host = &mut Alone::<Entities>::default();
     ask(host, "call|ann|h|{}|c|1|1");
     report(host, "done", "return|ok|0|send|Mail|m|go|{}|mailed|{}");
-    assert_eq!(host.agent.awaited_routes().collect::<Vec<_>>(), ["Mail"]);
+    assert_eq!(
+        BucketExtension::of(&host.agent)
+            .unwrap()
+            .awaited_routes()
+            .collect::<Vec<_>>(),
+        ["Mail"]
+    );
     let (port, _) = host.sent.remove(0);
     for _ in 0..2 {
         host.tell(&port, "ok\t1");
     }
     assert_eq!(host.agent.count_calls(), 1);
-    assert_eq!(host.agent.awaited_routes().count(), 0);
+    assert_eq!(
+        BucketExtension::of(&host.agent)
+            .unwrap()
+            .awaited_routes()
+            .count(),
+        0
+    );
 }
 
 #[test]

@@ -4,7 +4,7 @@ use super::maps::commit;
 use super::{HOUR, ask};
 use crate::entities::Entities;
 use crate::entities::search::search;
-use crate::extension::findings::{Findings, Page};
+use crate::findings::{Findings, Page};
 use crate::harness::Alone;
 use crate::types::Store;
 use alloc::collections::BTreeMap;

@@ -219,7 +219,7 @@ impl Save {
                 name: (*agent.name).into(),
                 id: agent.id,
                 kind: entry.spec.kind.clone(),
-                needs: (agent.kind.policy().backups_need_format && format.has_versioned_backups())
+                needs: (agent.kind.is_entity_type() && format.has_versioned_backups())
                     .then_some(format),
                 is_sharded: agent.is_sharded,
                 has_data: agent.durable && has_data,

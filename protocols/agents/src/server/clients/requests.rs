@@ -6,7 +6,6 @@ use super::Clients;
 use crate::agent::{BucketAddress, Key};
 use crate::bounds::Backpressure;
 use crate::event::{AgentsEvent, Cx};
-use crate::extension::Extension;
 use crate::message::Endpoint;
 use crate::reply::Style;
 use crate::request::{Header, Request, is_session_command, is_store_backup};

@@ -35,7 +35,7 @@ impl CatchUp {
         let directory = &groups.directory;
         let waiting = (0..groups.replicas.len())
             .filter(|group| {
-                directory.agent_of(*group).kind.policy().is_scrubbed && groups.is_stored(*group)
+                directory.agent_of(*group).kind.is_entity_type() && groups.is_stored(*group)
             })
             .filter(|group| owner(directory, *group, groups.setup.id).is_some())
             .map(|group| (group, Awaits::Read))

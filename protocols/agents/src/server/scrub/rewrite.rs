@@ -106,7 +106,7 @@ impl Rewrite {
             Self::Closing { .. } => {
                 for (group, replica) in groups.replicas.iter_mut().enumerate() {
                     if let Some(replica) = replica
-                        && groups.directory.agent_of(group).kind.policy().is_scrubbed
+                        && groups.directory.agent_of(group).kind.is_entity_type()
                     {
                         replica.forget_checkpointed(cx.now());
                     }

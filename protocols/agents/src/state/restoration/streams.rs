@@ -5,7 +5,6 @@
 //! hold messages for that id.
 
 use crate::agent::{Address, BucketAddress, Origin};
-use crate::extension::BucketExtension;
 use crate::keys::mix;
 use crate::message::{Endpoint, Mode, Position, Step};
 use crate::state::{Bucket, Packed, Scope, State, bucket_address};
