@@ -66,6 +66,11 @@ pub(crate) enum Fault {
     SkipsOnResume,
     RepeatsOnResume,
     SilentLoss,
+    ChangesText,
+    RepeatsAfterRestart,
+    KeepsRemoved,
+    Spins,
+    Panics,
 }
 
 /// A handle that no server uses.
@@ -91,6 +96,8 @@ pub(crate) struct Altered {
     dead: Vec<u32>,
     /// The link whose next message is lost.
     old: Option<Conn>,
+    /// The link and the text of the last message from server 0.
+    last: Option<(Conn, Box<str>)>,
 }
 
 impl Altered {
@@ -110,6 +117,7 @@ impl Altered {
             up: Vec::new(),
             dead: Vec::new(),
             old: None,
+            last: None,
         }
     }
 
@@ -146,6 +154,7 @@ impl Altered {
                 if self.fault == Fault::EndsItself {
                     self.queue.push_back(Action::Halt(Halt::Crash));
                 }
+                assert!(self.fault != Fault::Panics, "a peer has died");
             }
             NodeEvent::Protocol(ChatEvent::Delivered {
                 conn: None, text, ..
@@ -156,16 +165,26 @@ impl Altered {
                     self.queue_extra(conn, bytes);
                 }
             }
-            NodeEvent::Protocol(ChatEvent::Delivered { .. })
-            | NodeEvent::Closed { .. }
-            | NodeEvent::Skipped { .. }
-            | NodeEvent::Incompatible { .. }
-            | NodeEvent::StreamStarted { .. }
-            | NodeEvent::Resized { .. }
-            | NodeEvent::AcceptFailed { .. }
-            | NodeEvent::Protocol(ChatEvent::LogFull { .. })
-            | NodeEvent::Protocol(ChatEvent::Gap { .. })
-            | NodeEvent::Ending => {}
+            NodeEvent::Protocol(ChatEvent::Delivered {
+                sender: 0,
+                conn: Some(link),
+                text,
+            }) => {
+                if let Some((old, text)) = self.last.replace((*link, (**text).into()))
+                    && old != *link
+                    && self.fault == Fault::RepeatsAfterRestart
+                {
+                    let (conn, text) = (Some(old), text.into());
+                    let late = ChatEvent::Delivered {
+                        sender: 0,
+                        conn,
+                        text,
+                    };
+                    self.queue
+                        .push_back(Action::Event(NodeEvent::Protocol(late)));
+                }
+            }
+            _ => {}
         }
     }
 
@@ -209,6 +228,10 @@ impl Altered {
                 digits.for_each(|digit| *digit = b'0');
             });
             return self.inner.handle_bytes(now, conn, &bytes);
+        }
+        if is_message && self.fault == Fault::ChangesText && bytes.is_ascii() {
+            let changed = String::from_utf8_lossy(bytes).replace(" m", " M");
+            return self.inner.handle_bytes(now, conn, changed.as_bytes());
         }
         if is_message && self.fault == Fault::InventsMessage {
             let next = String::from_utf8_lossy(bytes).replace("n0.", "n1.");
@@ -282,7 +305,17 @@ fn in_hellos(bytes: &[u8], change: impl Fn(&mut [u8])) -> Vec<u8> {
 impl Machine for Altered {
     type Event = NodeEvent;
 
-    forward!(self, self.inner => handle_start, handle_timeout, handle_shutdown, handle_remotes);
+    forward!(self, self.inner => handle_start, handle_timeout, handle_shutdown);
+
+    fn handle_remotes(&mut self, now: Instant, count: u32) -> Result<(), Refused> {
+        if self.fault == Fault::KeepsRemoved && self.up.iter().any(|(peer, _)| *peer >= count) {
+            let (servers, before) = (count, count + 1);
+            let resized = NodeEvent::Resized { servers, before };
+            self.queue.push_back(Action::Event(resized));
+            return Ok(());
+        }
+        self.inner.handle_remotes(now, count)
+    }
 
     fn handle_accepted(
         &mut self,
@@ -402,6 +435,7 @@ impl Machine for Altered {
             (Fault::NeverClose, Action::Close(_)) | (Fault::NeverResume, Action::Resume(_)) => {
                 return self.poll();
             }
+            (Fault::Spins, Action::Send(conn)) => self.queue.push_back(Action::Send(*conn)),
             (Fault::NoGeneration, Action::Send(conn)) => *conn = Conn::new(conn.slot() as u32, 0),
             (Fault::SilentLoss, Action::Event(NodeEvent::StreamStarted { lost, .. })) => *lost = 0,
             _ => {}

@@ -522,6 +522,26 @@ fn get_reply_with_a_wrong_log_is_reported() {
             ],
         ),
         case(
+            grid(&[(1000, A, "broadcast hello\n"), (2000, A, "get\n")]),
+            alter_sent("messages hello\n", b"messages he\n"),
+            REPLIES,
+            "server 0.0 truncated a message in the reply to a get",
+            &[
+                "server0 received: get\\n",
+                "server0 sent: messages hello\\n",
+            ],
+        ),
+        case(
+            grid(&[(1000, A, "broadcast hello\nget\n")]),
+            alter_emitted(0, |event| (!is_text(&event, "hello")).then_some(event)),
+            OWN,
+            "server 0.0 replied \"messages hello\" before it made the earlier broadcast of \"hello\"",
+            &[
+                "server0 received: broadcast hello\\nget\\n",
+                "server0 sent: messages hello\\n",
+            ],
+        ),
+        case(
             grid(&[(1000, A, "broadcast hello\n"), (2000, B, "get\n")]),
             alter_sent("messages hello\n", b"messages \n"),
             REPLIES,

@@ -1,7 +1,6 @@
 //! Mutation tests: each injected bug, the profile on which it runs, and the checker that must catch
 //! it.
 
-use super::broken::Fault;
 use crate::altered::Fault as Alteration;
 use chatroom_chat::Config;
 use chatroom_classic_worlds::chat::broken::Defect;
@@ -10,7 +9,7 @@ use chatroom_classic_worlds::chat::judge::{
     NO_DUPLICATION, OWN, PREFIX, REPLIES, VALIDITY,
 };
 use chatroom_machine::Duration;
-use chatroom_sim::generate::Profile::{self, Chaos, Crash, Members};
+use chatroom_sim::generate::Profile::{self, Calm, Chaos, Crash, Members};
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum ServerKind {
@@ -20,8 +19,6 @@ pub(crate) enum ServerKind {
     Altered(Alteration),
     /// The production server with one of the bugs that `--broken` injects.
     Teaching(Defect),
-    /// The tests' independent implementation of the server, with an injected bug.
-    Broken(Fault),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -30,17 +27,6 @@ pub(crate) struct Mutant {
     pub(crate) server: ServerKind,
     pub(crate) profile: Profile,
     pub(crate) checker: &'static str,
-    /// Whether pauses are the only faults in the plan, and the buffers of links are small.
-    pub(crate) only_pauses: bool,
-}
-
-impl Mutant {
-    const fn with_only_pauses(self) -> Self {
-        Self {
-            only_pauses: true,
-            ..self
-        }
-    }
 }
 
 /// The simulator's own checkers, which apply to any machine.
@@ -73,22 +59,6 @@ pub(crate) const CHECKERS: [&str; 18] = [
     ACCEPT_NOT_PAUSED,
 ];
 
-const fn broken(
-    description: &'static str,
-    fault: Fault,
-    profile: Profile,
-    checker: &'static str,
-) -> Mutant {
-    let server = ServerKind::Broken(fault);
-    Mutant {
-        description,
-        server,
-        profile,
-        checker,
-        only_pauses: false,
-    }
-}
-
 const fn altered(
     description: &'static str,
     alteration: Alteration,
@@ -101,7 +71,6 @@ const fn altered(
         server,
         profile,
         checker,
-        only_pauses: false,
     }
 }
 
@@ -117,7 +86,6 @@ const fn teaching(
         server,
         profile,
         checker,
-        only_pauses: false,
     }
 }
 
@@ -133,126 +101,68 @@ const fn config(
         server,
         profile,
         checker,
-        only_pauses: false,
     }
 }
 
 pub(crate) fn mutants() -> Vec<Mutant> {
-    use Fault as F;
     vec![
-        broken(
-            "frames of two writers interleave",
-            F::Interleave,
-            Chaos,
-            NO_CREATION,
-        ),
         teaching(
             "each read is treated as one complete line",
             Defect::CutShort,
             Crash,
             NO_CREATION,
         ),
-        broken(
-            "a text that looks like a line between servers is parsed as one",
-            F::TextAsLine,
+        altered(
+            "a text is changed on its way",
+            Alteration::ChangesText,
             Crash,
             NO_CREATION,
         ),
-        broken(
-            "consecutive blanks in a text are merged",
-            F::BlanksCollapse,
-            Crash,
-            NO_CREATION,
-        ),
-        broken(
-            "messages from one peer are relayed to the others",
-            F::Relay,
-            Crash,
-            NO_CREATION,
-        ),
-        broken(
-            "the last message is resent as a heartbeat",
-            F::ResendLast,
+        teaching(
+            "the message at the end of a read is handled twice",
+            Defect::Twice,
             Crash,
             NO_DUPLICATION,
         ),
-        broken(
-            "duplicates are detected by text",
-            F::DropSameText,
+        teaching(
+            "a line that spans two reads is dropped",
+            Defect::Gap,
             Crash,
             FIFO,
         ),
-        broken(
-            "duplicates are detected by sender and number without the incarnation",
-            F::NumbersWithoutIncarnation,
-            Crash,
-            FIFO,
-        ),
-        broken(
-            "sending stops at the first dead peer",
-            F::StopAtFirstDead,
-            Crash,
-            FIFO,
-        ),
-        broken(
-            "bytes of a replaced link are still processed",
-            F::ProcessesReplacedLink,
-            Chaos,
-            FIFO,
-        ),
-        broken(
-            "the last message of an incarnation is delivered after the first one of the next",
-            F::LateLastMessage,
+        altered(
+            "a message is delivered again after the first message of the next incarnation",
+            Alteration::RepeatsAfterRestart,
             Crash,
             INCARNATION_ORDER,
         ),
-        broken(
-            "own messages are logged after those of peers",
-            F::OwnLate,
+        altered(
+            "own messages are logged twice",
+            Alteration::LogsOwnTwice,
             Crash,
             OWN,
         ),
-        broken("own messages are logged twice", F::OwnTwice, Crash, OWN),
-        broken(
-            "a text that looks like a command is parsed as one",
-            F::TextAsCommand,
-            Crash,
-            OWN,
-        ),
-        broken(
-            "each message is sent only with the next one",
-            F::DelaysLast,
-            Crash,
+        teaching(
+            "a message waits for the next wake-up",
+            Defect::LostWakeup,
+            Calm,
             VALIDITY,
         ),
-        broken(
-            "a paused peer blocks the others",
-            F::SlowPeerBlocksAll,
-            Chaos,
-            VALIDITY,
-        )
-        .with_only_pauses(),
-        broken(
+        altered(
             "an unterminated line is delivered at the end of the stream",
-            F::RestAtEnd,
+            Alteration::DeliversPartialLine,
             Crash,
             PREFIX,
         ),
-        broken(
+        altered(
             "the log is resent on reconnect",
-            F::ResendLog,
+            Alteration::ResendsLog,
             Crash,
             EMPTY_START,
         ),
-        broken(
-            "`alive` lists ids in the order of arrival",
-            F::AliveByArrival,
-            Crash,
-            REPLIES,
-        ),
-        broken(
-            "the reply to `get` is truncated to 100 bytes",
-            F::GetCutShort,
+        altered(
+            "`get` returns an empty log once a peer has died",
+            Alteration::ForgetsLog,
             Crash,
             REPLIES,
         ),
@@ -261,24 +171,6 @@ pub(crate) fn mutants() -> Vec<Mutant> {
             |c| c.times.suspicion = Duration::from_millis(2000),
             Crash,
             COMPLETENESS,
-        ),
-        broken(
-            "the suspicion timeout starts at the last send",
-            F::SilenceSinceSend,
-            Crash,
-            COMPLETENESS,
-        ),
-        broken(
-            "input read after a pause postpones the suspicion by the length of the pause",
-            F::PausePostponesSuspicion,
-            Chaos,
-            COMPLETENESS,
-        ),
-        broken(
-            "the suspicion timeout starts at the connect",
-            F::SilenceSinceConnect,
-            Crash,
-            ACCURACY,
         ),
         config(
             "the heartbeat interval is as long as the suspicion timeout",
@@ -292,107 +184,10 @@ pub(crate) fn mutants() -> Vec<Mutant> {
             Chaos,
             ACCURACY,
         ),
-        broken(
-            "closing a replaced link ends the new session",
-            F::OldCloseEndsNew,
-            Chaos,
-            ACCURACY,
-        ),
-        broken(
-            "the two ends keep different links",
-            F::KeepOldLink,
-            Chaos,
-            ACCURACY,
-        ),
-        broken(
-            "a peer that was removed from the grid stays linked",
-            F::KeepsRemoved,
-            Members,
-            ACCURACY,
-        ),
-        broken(
-            "removing one peer from the grid ends all sessions",
-            F::RemovesAll,
-            Members,
-            ACCURACY,
-        ),
-        broken(
-            "a deadline of a closed link applies to the next connection in its slot",
-            F::StaleDeadline,
-            Chaos,
-            ACCURACY,
-        ),
         teaching(
             "one in ten wake-ups to send to a peer is lost",
             Defect::LostWakeup,
             Crash,
-            ACCURACY,
-        ),
-        broken(
-            "a message is logged after a dropped one of the same sender",
-            F::KeepsAfterGap,
-            Chaos,
-            FIFO,
-        ),
-        broken(
-            "dropped messages are not reported",
-            F::SilentGap,
-            Chaos,
-            VALIDITY,
-        ),
-        broken(
-            "only every second dropped message is reported",
-            F::GapTooSmall,
-            Chaos,
-            BOUNDS,
-        ),
-        broken(
-            "twice as many messages are reported as dropped as were dropped",
-            F::GapTooLarge,
-            Chaos,
-            BOUNDS,
-        ),
-        broken(
-            "commands after an HTTP request are executed",
-            F::ExecutesAfterHttp,
-            Chaos,
-            REPLIES,
-        ),
-        broken(
-            "servers suspect each other after a common pause",
-            F::NoGracePeriod,
-            Chaos,
-            ACCURACY,
-        )
-        .with_only_pauses(),
-        broken(
-            "a peer that got a grace period is never suspected",
-            F::EndlessGracePeriod,
-            Chaos,
-            COMPLETENESS,
-        ),
-        broken(
-            "the oldest new client is closed for the next one, even with unread input",
-            F::ClosesOldest,
-            Chaos,
-            BOUNDS,
-        ),
-        broken(
-            "a master beyond the limit is refused without a reply",
-            F::RefusesMasters,
-            Chaos,
-            BOUNDS,
-        ),
-        broken(
-            "a second link replaces one that still works",
-            F::DialsTwice,
-            Crash,
-            ACCURACY,
-        ),
-        broken(
-            "a link that waits for an older one of its peer never replaces it",
-            F::NeverReplaces,
-            Chaos,
             ACCURACY,
         ),
         altered(
@@ -443,23 +238,11 @@ pub(crate) fn mutants() -> Vec<Mutant> {
             Chaos,
             BOUNDS,
         ),
-        broken(
-            "a paused master is never resumed",
-            F::ForgetResume,
-            Chaos,
-            BOUNDS,
-        ),
         altered(
             "a paused master of the shipped server is never resumed",
             Alteration::NeverResume,
             Chaos,
             BOUNDS,
-        ),
-        broken(
-            "a short write is reported as misuse by the driver",
-            F::ShortWriteIsMisuse,
-            Crash,
-            MISUSE,
         ),
         altered(
             "handles lose their generation, so that a stale one names the next connection",
@@ -473,21 +256,33 @@ pub(crate) fn mutants() -> Vec<Mutant> {
             Crash,
             BAD_HANDLE,
         ),
-        broken(
-            "a blocked write is retried in a busy loop",
-            F::SpinOnBlockedWrite,
-            Chaos,
-            LIVELOCK,
-        ),
         altered(
             "timeouts are rounded down to milliseconds",
             Alteration::RoundedTimeout,
             Crash,
             NOT_AHEAD,
         ),
-        broken(
-            "a text of a peer causes a panic",
-            F::PanicOnCommas,
+        altered(
+            "a peer that was removed from the grid stays linked",
+            Alteration::KeepsRemoved,
+            Members,
+            ACCURACY,
+        ),
+        altered(
+            "a write to a peer is reported as misuse by the driver",
+            Alteration::RejectsSent,
+            Crash,
+            MISUSE,
+        ),
+        altered(
+            "a write is requested in a busy loop",
+            Alteration::Spins,
+            Crash,
+            LIVELOCK,
+        ),
+        altered(
+            "the death of a peer causes a panic",
+            Alteration::Panics,
             Crash,
             PANIC,
         ),

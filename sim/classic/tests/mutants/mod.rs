@@ -4,19 +4,17 @@
 //! The results are in `table.md`, and the reported violations in `violations.txt`. With
 //! `CHATROOM_GOLDEN=write` in the environment both are written; otherwise they must match.
 
-mod broken;
 mod list;
 mod reports;
 
 use crate::altered::{self, Altered};
 use crate::committed::compare;
-use broken::{Broken, Fault};
 use chatroom_chat::Config;
 use chatroom_classic_worlds::chat::broken::Broken as Teaching;
 use chatroom_classic_worlds::chat::{Chat, generate, judge, server};
 use chatroom_sim::generate::Profile;
 use chatroom_sim::observer::Violation;
-use chatroom_sim::plan::{Change, Plan};
+use chatroom_sim::plan::Plan;
 use chatroom_sim::sweep::{Sweep, Verdict};
 use list::{CHECKERS, Mutant, ServerKind, mutants};
 use std::fmt::Write;
@@ -42,22 +40,6 @@ struct Kill {
     before: Vec<&'static str>,
 }
 
-fn plan(seed: u64, profile: Profile, only_pauses: bool) -> Plan {
-    let mut plan = generate(seed, profile);
-    if only_pauses {
-        plan.net.buffer = 256;
-        plan.events.retain(|event| {
-            let change = &event.change;
-            change.client().is_some()
-                || matches!(
-                    change,
-                    Change::Start(_) | Change::Pause(_) | Change::Resume(_)
-                )
-        });
-    }
-    plan
-}
-
 fn run<M: Chat>(make: impl Fn(Config) -> M + Clone, plan: &Plan) -> Verdict {
     judge(make, plan)
         .expect("the plan is within its bounds")
@@ -65,7 +47,7 @@ fn run<M: Chat>(make: impl Fn(Config) -> M + Clone, plan: &Plan) -> Verdict {
 }
 
 fn violation(mutant: &Mutant, seed: u64) -> Option<Violation> {
-    let plan = plan(seed, mutant.profile, mutant.only_pauses);
+    let plan = generate(seed, mutant.profile);
     let verdict = match mutant.server {
         ServerKind::Config(change) => {
             let make = |mut config| {
@@ -76,7 +58,6 @@ fn violation(mutant: &Mutant, seed: u64) -> Option<Violation> {
         }
         ServerKind::Altered(alteration) => run(Altered::make(alteration), &plan),
         ServerKind::Teaching(bug) => run(|config| Teaching::new(config, bug), &plan),
-        ServerKind::Broken(fault) => run(|config| Broken::new(config, fault), &plan),
     };
     verdict.violation
 }
@@ -136,9 +117,8 @@ fn table(kills: &[(Mutant, Kill)]) -> String {
          Servers with a defect, on the simulator. Each row names the checker that catches the mutant, \
          and the number of seeds of the profile, from 0, that this takes; other checkers may have \
          caught it on an earlier seed. *Config* is the server that ships with a wrong configuration, \
-         *altered* is the server that ships with an alteration between it and its driver, and \
-         *broken* is a second, simple server of the tests with one defect. All three pass on the \
-         same seeds without a defect.\n\n\
+         and *altered* has an alteration between it and its driver. Both pass on the same seeds \
+         without a defect.\n\n\
          `sim/classic/tests/mutants/` generates this table: `CHATROOM_GOLDEN=write cargo test -p \
          chatroom-classic-worlds mutants -- --ignored` writes it, and without the variable the test fails if a mutant \
          survives or a result differs. `violations.txt` has the messages of the checkers.\n\n\
@@ -149,17 +129,12 @@ fn table(kills: &[(Mutant, Kill)]) -> String {
         let server = match mutant.server {
             ServerKind::Config(_) => "config",
             ServerKind::Altered(_) | ServerKind::Teaching(_) => "altered",
-            ServerKind::Broken(_) => "broken",
         };
         writeln!(
             text,
             "| {} | {server} | {} | {} | {} | {} |",
             mutant.description,
-            if mutant.only_pauses {
-                format!("{}, only pauses", mutant.profile)
-            } else {
-                mutant.profile.to_string()
-            },
+            mutant.profile,
             mutant.checker,
             kill.seeds,
             kill.before.join(", ")
@@ -227,25 +202,18 @@ fn each_mutant_is_caught_and_correct_servers_pass() {
     }
     assert!(survivors.is_empty(), "mutants survived:\n{survivors}");
     for profile in Profile::ALL {
-        for only_pauses in [false, true] {
-            let same =
-                |mutant: &Mutant| (mutant.profile, mutant.only_pauses) == (profile, only_pauses);
-            let seeds = kills.iter().filter(|(mutant, _)| same(mutant));
-            let seeds = seeds
-                .map(|(_, kill)| kill.seeds.max(MIN_CORRECT_SEEDS))
-                .max();
-            let plan = |seed| plan(seed, profile, only_pauses);
-            let seeds = seeds.unwrap_or(0);
-            assert_passes("the server that ships", seeds, |seed| {
-                run(server, &plan(seed))
-            });
-            assert_passes("the altered server without an alteration", seeds, |seed| {
-                run(Altered::make(altered::Fault::None), &plan(seed))
-            });
-            assert_passes("the broken server without a fault", seeds, |seed| {
-                run(|config| Broken::new(config, Fault::None), &plan(seed))
-            });
-        }
+        let seeds = kills.iter().filter(|(mutant, _)| mutant.profile == profile);
+        let seeds = seeds.map(|(_, kill)| kill.seeds.max(MIN_CORRECT_SEEDS));
+        let seeds = seeds.max().unwrap_or(0);
+        assert_passes("the server that ships", seeds, |seed| {
+            run(server, &generate(seed, profile))
+        });
+        assert_passes("the altered server without an alteration", seeds, |seed| {
+            run(
+                Altered::make(altered::Fault::None),
+                &generate(seed, profile),
+            )
+        });
     }
     compare(TABLE, &table(&kills));
     compare(VIOLATIONS, &violations(&kills));

@@ -1,6 +1,6 @@
 //! Reports of failures, tested with injected bugs.
 
-use super::broken::{Broken, Fault};
+use crate::altered::{Altered, Fault};
 use chatroom_classic_worlds::chat::broken::{Broken as Teaching, Defect};
 use chatroom_classic_worlds::chat::{Chat, ChatServers, generate, judge, server};
 use chatroom_sim::failure::Failure;
@@ -89,8 +89,8 @@ fn check<M: Chat>(make: impl Fn(chatroom_chat::Config) -> M + Clone, mut failure
 
 #[test]
 fn failure_report_has_events_and_minimal_plan() {
-    let resent = |config| Broken::new(config, Fault::ResendLog);
-    check(resent, first(resent, Profile::Crash));
+    let resent = Altered::make(Fault::ResendsLog);
+    check(resent.clone(), first(resent, Profile::Crash));
     let joined = |config| Teaching::new(config, Defect::CutShort);
     check(joined, first(joined, Profile::Crash));
 }
