@@ -169,6 +169,10 @@
 //! actions after every call. Before firing a timeout that could make the machine suspect a peer, it
 //! delivers all input that has arrived. The driver also checks the machine's side of the contract:
 //! see [`Engine`](engine::Engine).
+#![allow(
+    clippy::wildcard_enum_match_arm,
+    reason = "an observer needs few of the events"
+)]
 #![forbid(unsafe_code)]
 #![deny(missing_docs)]
 

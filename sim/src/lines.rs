@@ -119,23 +119,7 @@ impl<M: Machine, O: LineObserver<M>> Observer<M> for ByLine<O> {
             Event::ClientLost { link, .. } | Event::ClientClosed { link, .. } => {
                 self.unfinished.remove(&link);
             }
-            Event::Change { .. }
-            | Event::Started { .. }
-            | Event::Ended { .. }
-            | Event::Paused { .. }
-            | Event::Resumed { .. }
-            | Event::Emitted { .. }
-            | Event::Dialling { .. }
-            | Event::DialFailed { .. }
-            | Event::Opened { .. }
-            | Event::Refused { .. }
-            | Event::Sent { .. }
-            | Event::Received { .. }
-            | Event::Lost { .. }
-            | Event::Closed { .. }
-            | Event::ClientOpened { .. }
-            | Event::Disk { .. }
-            | Event::Over => {}
+            _ => {}
         }
         Ok(())
     }

@@ -12,12 +12,14 @@ pub fn refused<P: Protocol>(plan: &Plan) -> Option<String> {
     let mut said: BTreeMap<Client, Vec<u8>> = BTreeMap::new();
     let mut masters = BTreeMap::new();
     for event in &plan.events {
-        if let Change::Open(client, listener) = &event.change {
-            masters.insert(client, *listener == MASTERS);
-        } else if let Change::Say(client, bytes) = &event.change
-            && masters.get(client) == Some(&true)
-        {
-            said.entry(*client).or_default().extend(bytes);
+        match &event.change {
+            Change::Open(client, listener) => {
+                masters.insert(client, *listener == MASTERS);
+            }
+            Change::Say(client, bytes) if masters.get(client) == Some(&true) => {
+                said.entry(*client).or_default().extend(bytes)
+            }
+            _ => {}
         }
     }
     let lines = said

@@ -6,6 +6,10 @@
 //! The crate `chatroom-worlds` re-exports these modules, adds the agents' world, and has an example
 //! and a list of terms. The hidden items exist only for that crate, which requires this exact
 //! version.
+#![allow(
+    clippy::wildcard_enum_match_arm,
+    reason = "an observer needs few of the events"
+)]
 #![forbid(unsafe_code)]
 #![deny(missing_docs)]
 

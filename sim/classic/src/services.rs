@@ -298,22 +298,25 @@ impl<M: Machine> LineObserver<M> for ChatJudge {
         context: &Context<'_, M>,
         event: &Event<'_, M::Event>,
     ) -> Result<(), Violation> {
-        if let Event::Started { who } = event {
-            if context.now < self.settled {
+        match event {
+            Event::Started { who } if context.now < self.settled => {
                 self.up.insert(who.host);
             }
-        } else if let Event::Ended { who, .. } = event {
-            self.up.remove(&who.host);
-        } else if let Event::Over = event {
-            for (host, (step, log)) in &self.logs {
-                for other in self.up.iter().filter(|_| self.up.contains(host)) {
-                    let text = format!("{other}.last");
-                    let due = self.sent.contains(&text);
-                    Violation::unless(log.contains(&text) || !due, ARRIVAL, [*step], || {
-                        format!("server {host} has no {text:?}, though no fault was left")
-                    })?;
+            Event::Ended { who, .. } => {
+                self.up.remove(&who.host);
+            }
+            Event::Over => {
+                for (host, (step, log)) in &self.logs {
+                    for other in self.up.iter().filter(|_| self.up.contains(host)) {
+                        let text = format!("{other}.last");
+                        let due = self.sent.contains(&text);
+                        Violation::unless(log.contains(&text) || !due, ARRIVAL, [*step], || {
+                            format!("server {host} has no {text:?}, though no fault was left")
+                        })?;
+                    }
                 }
             }
+            _ => {}
         }
         Ok(())
     }

@@ -194,14 +194,12 @@ impl Effect {
 
     /// Returns the call that this sends to an entity, and its delay.
     pub(crate) const fn sent(&self) -> Option<(&Call, u64)> {
-        if let Self::Send { call, .. } = self {
-            Some((call, 0))
-        } else if let Self::PendingRequest(request) = self
-            && matches!(request.kind, RequestKind::Post { .. })
-        {
-            Some((&request.call, request.delay))
-        } else {
-            None
+        match self {
+            Self::Send { call, .. } => Some((call, 0)),
+            Self::PendingRequest(request) if matches!(request.kind, RequestKind::Post { .. }) => {
+                Some((&request.call, request.delay))
+            }
+            _ => None,
         }
     }
 

@@ -8,6 +8,10 @@
 //! The same simulation serves two purposes:
 //! - `ApplicationTest` checks a user's application, which runs in its own worker process.
 //! - [`EntityServers`] checks the servers, with a built-in application that uses every effect.
+#![allow(
+    clippy::wildcard_enum_match_arm,
+    reason = "an observer needs few of the events"
+)]
 #![cfg_attr(not(unix), allow(dead_code, reason = "workers need Unix sockets"))]
 
 mod application;

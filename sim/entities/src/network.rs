@@ -172,21 +172,23 @@ impl<M: Machine<Event = NodeEvent<AgentsEvent>>> Observer<M> for Network {
         _: &Context<'_, M>,
         event: &Event<'_, NodeEvent<AgentsEvent>>,
     ) -> Checked {
-        if let Event::ClientReceived { client, bytes, .. } = event {
-            self.receive(*client, bytes)?;
-        } else if let Event::ClientLost { client, .. } = event {
-            self.connections.remove(client);
-        } else if let Event::Started { who } = event {
-            self.running.insert(who.host);
-        } else if let Event::Ended { who, .. } = event {
-            self.running.remove(&who.host);
-            self.connections.retain(|client, _| client.host != who.host);
-        } else if let Event::Emitted {
-            event: NodeEvent::Protocol(event),
-            ..
-        } = event
-        {
-            self.emitted(event)?;
+        match event {
+            Event::ClientReceived { client, bytes, .. } => self.receive(*client, bytes)?,
+            Event::ClientLost { client, .. } => {
+                self.connections.remove(client);
+            }
+            Event::Started { who } => {
+                self.running.insert(who.host);
+            }
+            Event::Ended { who, .. } => {
+                self.running.remove(&who.host);
+                self.connections.retain(|client, _| client.host != who.host);
+            }
+            Event::Emitted {
+                event: NodeEvent::Protocol(event),
+                ..
+            } => self.emitted(event)?,
+            _ => {}
         }
         Ok(())
     }

@@ -193,12 +193,11 @@ fn check_majority(plan: &Plan) -> Result<(), PlanError> {
     events.sort_by_key(|event| event.at);
     let mut cuts = Vec::new();
     for event in events {
-        if let Change::Cut(link) = event.change {
-            cuts.push([link.from, link.to]);
-        } else if let Change::Mend(link) = event.change {
-            cuts.retain(|cut| *cut != [link.from, link.to]);
-        } else if let Change::Heal = event.change {
-            cuts.clear();
+        match event.change {
+            Change::Cut(link) => cuts.push([link.from, link.to]),
+            Change::Mend(link) => cuts.retain(|cut| *cut != [link.from, link.to]),
+            Change::Heal => cuts.clear(),
+            _ => {}
         }
     }
     let has_all = |host| cuts.iter().all(|cut| cut.contains(host));

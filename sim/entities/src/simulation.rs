@@ -499,10 +499,6 @@ impl Simulation<'_> {
     }
 }
 
-#[allow(
-    clippy::wildcard_enum_match_arm,
-    reason = "other changes read as in a plan"
-)]
 fn describe(change: &Change) -> String {
     match change {
         Change::Start(host) => format!("server {host} starts"),

@@ -23,6 +23,10 @@
 //! let judged = run_seed(&Driven::new(ChatServers::new(server)), 7, Profile::Crash);
 //! assert_eq!(judged.verdict.violation, None);
 //! ```
+#![allow(
+    clippy::wildcard_enum_match_arm,
+    reason = "an observer needs few of the events"
+)]
 #![forbid(unsafe_code)]
 #![deny(missing_docs)]
 

@@ -192,15 +192,7 @@ impl<M: Machine> Machine for ObservedMachine<M> {
                     self.shared
                         .emit_for(conn, |socket| DriverEvent::Closed { conn, socket });
                 }
-                Action::Event(_)
-                | Action::Send(_)
-                | Action::Pause(_)
-                | Action::Resume(_)
-                | Action::PauseAccept(_)
-                | Action::ResumeAccept(_)
-                | Action::Store(_)
-                | Action::Discard { .. }
-                | Action::Halt(_) => {}
+                _ => {}
             }
             let Action::Event(event) = action else {
                 return Some(action);

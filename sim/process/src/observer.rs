@@ -101,49 +101,52 @@ impl<O> MachineObserver<O> {
         now: Instant,
         event: &Event<'_, DriverEvent<N>>,
     ) -> Option<String> {
-        if let Event::Change {
-            change: Change::StopReading(client, has_stopped),
-        } = event
-        {
-            if *has_stopped {
-                self.stopped_reading.insert(*client)
-            } else {
-                self.stopped_reading.remove(client)
-            };
-        } else if let Event::ClientReceived {
-            link,
-            offset,
-            bytes,
-            ..
-        } = event
-        {
-            self.clients.entry(*link).or_default().received = offset + bytes.len() as u64;
-        } else if let Event::Emitted {
-            who,
-            event: DriverEvent::Closed { socket, .. },
-            ..
-        } = event
-        {
-            let socket = *self.known(who.host, *socket)?;
-            if matches!(socket.peer, Some(Peer::Client(_))) {
-                let stream = self.clients.entry(socket.link).or_default();
-                stream.closed = Some((now, who.host, socket.sent));
+        match event {
+            Event::Change {
+                change: Change::StopReading(client, has_stopped),
+            } => {
+                if *has_stopped {
+                    self.stopped_reading.insert(*client)
+                } else {
+                    self.stopped_reading.remove(client)
+                };
             }
-        } else if let Event::Ended { who, .. } = event {
-            self.clients
-                .retain(|_, stream| stream.closed.is_none_or(|(_, host, _)| host != who.host));
-        } else if let Event::ClientClosed { link, .. } = event {
-            self.clients.remove(link);
-        } else if let Event::ClientLost { client, link, loss } = event {
-            let stream = self.clients.remove(link)?;
-            let (at, host, sent) = stream.closed?;
-            let cut_short = *loss == Disconnect::Broken && stream.received < sent;
-            if cut_short && now < at + LINGER && !self.stopped_reading.contains(client) {
-                return Some(format!(
-                    "host {host} sent client {client} {sent} bytes and closed the connection, which was reset after {} of them",
-                    stream.received
-                ));
+            Event::ClientReceived {
+                link,
+                offset,
+                bytes,
+                ..
+            } => self.clients.entry(*link).or_default().received = offset + bytes.len() as u64,
+            Event::Emitted {
+                who,
+                event: DriverEvent::Closed { socket, .. },
+                ..
+            } => {
+                let socket = *self.known(who.host, *socket)?;
+                if matches!(socket.peer, Some(Peer::Client(_))) {
+                    let stream = self.clients.entry(socket.link).or_default();
+                    stream.closed = Some((now, who.host, socket.sent));
+                }
             }
+            Event::Ended { who, .. } => {
+                self.clients
+                    .retain(|_, stream| stream.closed.is_none_or(|(_, host, _)| host != who.host));
+            }
+            Event::ClientClosed { link, .. } => {
+                self.clients.remove(link);
+            }
+            Event::ClientLost { client, link, loss } => {
+                let stream = self.clients.remove(link)?;
+                let (at, host, sent) = stream.closed?;
+                let cut_short = *loss == Disconnect::Broken && stream.received < sent;
+                if cut_short && now < at + LINGER && !self.stopped_reading.contains(client) {
+                    return Some(format!(
+                        "host {host} sent client {client} {sent} bytes and closed the connection, which was reset after {} of them",
+                        stream.received
+                    ));
+                }
+            }
+            _ => {}
         }
         None
     }

@@ -7,6 +7,10 @@
 //! [`Subject`](chatroom_sim::subject::Subject) yourself.
 //!
 //! # Example
+#![allow(
+    clippy::wildcard_enum_match_arm,
+    reason = "an observer needs few of the events"
+)]
 #![doc = concat!("```no_run\n", include_str!("../tests/maximum.rs"), "```")]
 #![forbid(unsafe_code)]
 

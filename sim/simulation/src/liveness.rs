@@ -57,36 +57,40 @@ impl Liveness {
 
     pub(crate) fn observe<E>(&mut self, now: Instant, event: &Event<'_, E>) {
         let lines = |bytes: &[u8]| bytes.iter().filter(|byte| **byte == b'\n').count();
-        if let Event::Change {
-            change: &Change::Resize(host, size),
-        } = *event
-        {
-            self.calm_since = self.calm_since.max(now);
-            self.resized.remove(&host);
-            self.resized.extend((size != self.size).then_some(host));
-        } else if let Event::Change { change } = event {
-            // The heal does not make a client read again.
-            self.has_lasting_fault |= matches!(change, Change::StopReading(_, true))
-                || (now >= self.heal && !is_transient(change));
-        } else if let Event::Started { .. } | Event::Ended { .. } = event {
-            self.quiet_since = self.quiet_since.max(now);
-            self.calm_since = self.calm_since.max(now);
-            self.unanswered.clear();
-        } else if let Event::ClientOpened { link, .. } = event
-            && now > self.heal
-        {
-            self.unanswered.insert(*link, 0);
-        } else if let Event::ClientSent { link, bytes, .. } = event {
-            self.quiet_since = self.quiet_since.max(now);
-            if let Some(count) = self.unanswered.get_mut(link) {
-                *count += lines(bytes);
+        match *event {
+            Event::Change {
+                change: &Change::Resize(host, size),
+            } => {
+                self.calm_since = self.calm_since.max(now);
+                self.resized.remove(&host);
+                self.resized.extend((size != self.size).then_some(host));
             }
-        } else if let Event::ClientReceived { link, bytes, .. } = event
-            && let Some(count) = self.unanswered.get_mut(link)
-        {
-            *count = count.saturating_sub(lines(bytes));
-        } else if let Event::ClientLost { link, .. } | Event::ClientClosed { link, .. } = event {
-            self.unanswered.remove(link);
+            Event::Change { change } => {
+                // The heal does not make a client read again.
+                self.has_lasting_fault |= matches!(change, Change::StopReading(_, true))
+                    || (now >= self.heal && !is_transient(change));
+            }
+            Event::Started { .. } | Event::Ended { .. } => {
+                self.quiet_since = self.quiet_since.max(now);
+                self.calm_since = self.calm_since.max(now);
+                self.unanswered.clear();
+            }
+            Event::ClientOpened { link, .. } if now > self.heal => {
+                self.unanswered.insert(link, 0);
+            }
+            Event::ClientSent { link, bytes, .. } => {
+                self.quiet_since = self.quiet_since.max(now);
+                let count = self.unanswered.entry(link);
+                count.and_modify(|count| *count += lines(bytes));
+            }
+            Event::ClientReceived { link, bytes, .. } => {
+                let count = self.unanswered.entry(link);
+                count.and_modify(|count| *count = count.saturating_sub(lines(bytes)));
+            }
+            Event::ClientLost { link, .. } | Event::ClientClosed { link, .. } => {
+                self.unanswered.remove(&link);
+            }
+            _ => {}
         }
     }
 }

@@ -103,16 +103,7 @@ impl Run<'_> {
             Change::Reset(way) => ("reset", self.has_link(way)),
             Change::HalfOpen(way) => ("half-open", self.has_link(way)),
             Change::Disk(at, fault) => return self.count_disk_fault(at, fault),
-            Change::Start(_)
-            | Change::Resume(_)
-            | Change::Mend(_)
-            | Change::Unclog(_)
-            | Change::Heal
-            | Change::Open(..)
-            | Change::Say(..)
-            | Change::Finish(_)
-            | Change::Leave(_)
-            | Change::StopReading(..) => return,
+            _ => return,
         };
         self.faults.activity.add_faults(kind, takes_effect.into());
     }

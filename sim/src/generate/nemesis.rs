@@ -252,49 +252,46 @@ impl<M: Machine> Observer<M> for Nemesis<'_> {
             return Ok(());
         }
         let now = context.now.as_micros();
-        if let Event::Sent {
-            who, link, bytes, ..
-        } = *event
-        {
-            for cue in self.cues.sent((who.host, link), bytes, now, self.describe) {
-                self.react(&cue, now, context.step);
+        match *event {
+            Event::Sent {
+                who, link, bytes, ..
+            } => {
+                for cue in self.cues.sent((who.host, link), bytes, now, self.describe) {
+                    self.react(&cue, now, context.step);
+                }
             }
-        } else if let Event::Emitted { who, event, .. } = *event {
-            if let Some(cue) = self.cues.emitted(who.host, event, now) {
-                self.react(&cue, now, context.step);
+            Event::Emitted { who, event, .. } => {
+                if let Some(cue) = self.cues.emitted(who.host, event, now) {
+                    self.react(&cue, now, context.step);
+                }
             }
-        } else if let Event::Disk {
-            who,
-            event: DiskEvent::Storing { volume, .. },
-        } = *event
-        {
-            let cue = self.cues.storing(who.host, volume);
-            if let Some(cue) = cue.filter(|_| self.exchanges.is_some()) {
-                self.react(&cue, now, context.step);
+            Event::Disk {
+                who,
+                event: DiskEvent::Storing { volume, .. },
+            } => {
+                let cue = self.cues.storing(who.host, volume);
+                if let Some(cue) = cue.filter(|_| self.exchanges.is_some()) {
+                    self.react(&cue, now, context.step);
+                }
             }
-        } else if let Event::Opened {
-            who, link, peer, ..
-        } = *event
-        {
-            self.cues.opened(who.host, link, peer);
-        } else if let Event::ClientOpened { client, .. } = *event {
-            self.traffic.opened(client);
-        } else if let Event::ClientLost { client, .. } | Event::ClientClosed { client, .. } = *event
-        {
-            self.traffic.closed(client);
-        } else if let Event::ClientSent { client, bytes, .. } = *event {
-            self.traffic.sent(client, bytes);
-        } else if let Event::ClientReceived { client, bytes, .. } = *event {
-            self.traffic.received(client, bytes);
-        } else if let Event::Ended {
-            who,
-            how: Ending::Crashed,
-        } = *event
-            && self.may_restart
-        {
-            // The workload has told the server to crash. It would miss the remaining rounds.
-            let down = Kind::Crash.length(self.choice.on("restart").at(context.step));
-            self.schedule_change(now + down, Change::Start(who.host));
+            Event::Opened {
+                who, link, peer, ..
+            } => self.cues.opened(who.host, link, peer),
+            Event::ClientOpened { client, .. } => self.traffic.opened(client),
+            Event::ClientLost { client, .. } | Event::ClientClosed { client, .. } => {
+                self.traffic.closed(client)
+            }
+            Event::ClientSent { client, bytes, .. } => self.traffic.sent(client, bytes),
+            Event::ClientReceived { client, bytes, .. } => self.traffic.received(client, bytes),
+            Event::Ended {
+                who,
+                how: Ending::Crashed,
+            } if self.may_restart => {
+                // The workload has told the server to crash. It would miss the remaining rounds.
+                let down = Kind::Crash.length(self.choice.on("restart").at(context.step));
+                self.schedule_change(now + down, Change::Start(who.host));
+            }
+            _ => {}
         }
         Ok(())
     }

@@ -386,10 +386,12 @@ impl<M: Machine, S: Model> LineObserver<M> for Checker<S> {
         _: &Context<'_, M>,
         event: &Event<'_, M::Event>,
     ) -> Result<(), Violation> {
-        if let Event::ClientOpened { client, .. } = event {
-            self.pending.remove(client);
-        } else if let Event::Over = event {
-            return self.check_all();
+        match event {
+            Event::ClientOpened { client, .. } => {
+                self.pending.remove(client);
+            }
+            Event::Over => return self.check_all(),
+            _ => {}
         }
         Ok(())
     }

@@ -11,16 +11,19 @@ const SHOWN_RECORDS: usize = 8;
 
 impl Recorder {
     pub(super) fn note_durable(&mut self, host: Host, event: DiskEvent<'_>) {
-        if let DiskEvent::RecoveryDone { volume, next } = event {
-            self.first_unsynced.insert((host, volume), next);
-        } else if let DiskEvent::Stored {
-            volume,
-            first,
-            count,
-        } = event
-        {
-            self.first_unsynced
-                .insert((host, volume), first + count as u64);
+        match event {
+            DiskEvent::RecoveryDone { volume, next } => {
+                self.first_unsynced.insert((host, volume), next);
+            }
+            DiskEvent::Stored {
+                volume,
+                first,
+                count,
+            } => {
+                self.first_unsynced
+                    .insert((host, volume), first + count as u64);
+            }
+            _ => {}
         }
     }
 

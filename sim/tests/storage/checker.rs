@@ -220,11 +220,7 @@ impl Checker {
                 }
                 // The plans in this test never erase a disk or bring an old one back, which would
                 // lose acknowledged additions.
-                DiskFault::Lose
-                | DiskFault::Copy
-                | DiskFault::Restore
-                | DiskFault::Slow(_)
-                | DiskFault::Hang(_) => {}
+                _ => {}
             }
         }
         if *change == Change::Heal {
@@ -305,22 +301,7 @@ impl Observer<Counter> for Checker {
                     }
                 }
             }
-            Event::Started { .. }
-            | Event::Ended { .. }
-            | Event::Paused { .. }
-            | Event::Resumed { .. }
-            | Event::Emitted { .. }
-            | Event::Dialling { .. }
-            | Event::DialFailed { .. }
-            | Event::Opened { .. }
-            | Event::Refused { .. }
-            | Event::Sent { .. }
-            | Event::Received { .. }
-            | Event::Lost { .. }
-            | Event::Closed { .. }
-            | Event::ClientOpened { .. }
-            | Event::ClientLost { .. }
-            | Event::ClientClosed { .. } => {}
+            _ => {}
         }
         Ok(())
     }

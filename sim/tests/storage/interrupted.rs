@@ -53,10 +53,12 @@ impl Process {
             .unwrap();
         loop {
             while let Some(action) = self.counter.poll() {
-                if let Action::Store(volume) = action {
-                    assert!(self.batcher.store(volume));
-                } else if let Action::Discard { volume, through } = action {
-                    assert!(self.batcher.discard(volume, through));
+                match action {
+                    Action::Store(volume) => assert!(self.batcher.store(volume)),
+                    Action::Discard { volume, through } => {
+                        assert!(self.batcher.discard(volume, through))
+                    }
+                    _ => {}
                 }
             }
             let Some(batch) = self.batcher.take(&self.counter) else {

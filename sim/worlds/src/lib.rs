@@ -30,6 +30,10 @@
 //! - The *lag limit* bounds the bytes that are queued for a peer.
 //! - *Agents* are named, replicated state machines that exchange messages.
 //! - A *playlist*, the replicated state of the commit and chain protocols, maps songs to URLs.
+#![allow(
+    clippy::wildcard_enum_match_arm,
+    reason = "an observer needs few of the events"
+)]
 #![forbid(unsafe_code)]
 #![deny(missing_docs)]
 

@@ -185,25 +185,30 @@ impl Observer<Server> for Seen {
         _: &Context<'_, Server>,
         event: &Event<'_, NodeEvent<AgentsEvent>>,
     ) -> Result<(), Violation> {
-        if let Event::ClientReceived { client, bytes, .. } = event {
-            let replies = if client.number == 0 {
-                &mut self.replies
-            } else {
-                &mut self.load_replies
-            };
-            *replies += &String::from_utf8_lossy(bytes);
-        } else if let Event::Emitted {
-            event: NodeEvent::Protocol(event),
-            who,
-            ..
-        } = event
-        {
-            println!("server {}: {event}", who.host);
-            self.log += &format!("{event}\n");
-        } else if let Event::Started { who } = event {
-            self.up.insert(who.host);
-        } else if let Event::Ended { who, .. } = event {
-            self.up.remove(&who.host);
+        match event {
+            Event::ClientReceived { client, bytes, .. } => {
+                let replies = if client.number == 0 {
+                    &mut self.replies
+                } else {
+                    &mut self.load_replies
+                };
+                *replies += &String::from_utf8_lossy(bytes);
+            }
+            Event::Emitted {
+                event: NodeEvent::Protocol(event),
+                who,
+                ..
+            } => {
+                println!("server {}: {event}", who.host);
+                self.log += &format!("{event}\n");
+            }
+            Event::Started { who } => {
+                self.up.insert(who.host);
+            }
+            Event::Ended { who, .. } => {
+                self.up.remove(&who.host);
+            }
+            _ => {}
         }
         Ok(())
     }

@@ -76,24 +76,23 @@ impl Observer<Node<Agents>> for Seen {
         let is_ready = |node: &Node<Agents>| node.protocol().unready(0, 0).is_none();
         self.all_ready =
             (0..self.hosts).all(|host| context.machine(Host(host)).is_some_and(is_ready));
-        if let Event::ClientReceived { bytes, .. } = event {
-            self.replies += &String::from_utf8_lossy(bytes);
-        } else if let Event::Emitted {
-            who,
-            event: NodeEvent::Protocol(event),
-            ..
-        } = event
-        {
-            if let AgentsEvent::Table(table) = event
-                && table.version() > self.version
-            {
-                self.version = table.version();
-                self.is_settled = table.is_settled();
-            } else if let AgentsEvent::Warning { text, .. } = event
-                && text.contains("has lost its state")
-            {
-                self.warned.insert(who.host);
-            }
+        match event {
+            Event::ClientReceived { bytes, .. } => self.replies += &String::from_utf8_lossy(bytes),
+            Event::Emitted {
+                who,
+                event: NodeEvent::Protocol(event),
+                ..
+            } => match event {
+                AgentsEvent::Table(table) if table.version() > self.version => {
+                    self.version = table.version();
+                    self.is_settled = table.is_settled();
+                }
+                AgentsEvent::Warning { text, .. } if text.contains("has lost its state") => {
+                    self.warned.insert(who.host);
+                }
+                _ => {}
+            },
+            _ => {}
         }
         Ok(())
     }

@@ -394,30 +394,33 @@ impl LineObserver<Server> for Judge {
         context: &Context<'_, Server>,
         event: &Event<'_, NodeEvent<ChainEvent>>,
     ) -> Result<(), Violation> {
-        if let Event::Emitted {
-            who,
-            event: NodeEvent::Protocol(event),
-            ..
-        } = event
-        {
-            return self.emitted(context.step, who.host, event);
-        } else if let Event::Started { who } = event {
-            self.replicas.insert(who.host, Replica::default());
-            self.unanswered.retain(|client, _| client.host != who.host);
-            self.last_fault = self.last_fault.max(context.now);
-        } else if let Event::Ended { who, .. } = event {
-            self.ended(who.host);
-            self.last_fault = self.last_fault.max(context.now);
-        } else if let Event::ClientOpened { client, .. }
-        | Event::ClientClosed { client, .. }
-        | Event::ClientLost { client, .. } = event
-        {
-            self.unanswered.remove(client);
-        } else if let Event::Over = event {
-            for (song, calls) in self.calls.iter().filter(|_| self.crashes_only) {
-                check_key(song, calls, &mut self.sometimes)?;
+        match event {
+            Event::Emitted {
+                who,
+                event: NodeEvent::Protocol(event),
+                ..
+            } => return self.emitted(context.step, who.host, event),
+            Event::Started { who } => {
+                self.replicas.insert(who.host, Replica::default());
+                self.unanswered.retain(|client, _| client.host != who.host);
+                self.last_fault = self.last_fault.max(context.now);
             }
-            return self.check_end(context.now, context.step);
+            Event::Ended { who, .. } => {
+                self.ended(who.host);
+                self.last_fault = self.last_fault.max(context.now);
+            }
+            Event::ClientOpened { client, .. }
+            | Event::ClientClosed { client, .. }
+            | Event::ClientLost { client, .. } => {
+                self.unanswered.remove(client);
+            }
+            Event::Over => {
+                for (song, calls) in self.calls.iter().filter(|_| self.crashes_only) {
+                    check_key(song, calls, &mut self.sometimes)?;
+                }
+                return self.check_end(context.now, context.step);
+            }
+            _ => {}
         }
         Ok(())
     }

@@ -34,28 +34,7 @@ pub fn unfinished_lines(plan: &Plan) -> Vec<String> {
             Change::Open(client, _) | Change::Finish(client) | Change::Leave(client) => {
                 found.extend(open.remove(client));
             }
-            Change::StopReading(..)
-            | Change::Disk(..)
-            | Change::Start(_)
-            | Change::Kill(..)
-            | Change::Pause(_)
-            | Change::Resume(_)
-            | Change::Stop(_)
-            | Change::Jump(..)
-            | Change::Drift(..)
-            | Change::ExhaustDescriptors(..)
-            | Change::Resize(..)
-            | Change::Cut(_)
-            | Change::Mend(_)
-            | Change::Clog(_)
-            | Change::Unclog(_)
-            | Change::Lag(..)
-            | Change::Connects(..)
-            | Change::Reset(_)
-            | Change::HalfOpen(_)
-            | Change::Damage(..)
-            | Change::Buffer(..)
-            | Change::Heal => {}
+            _ => {}
         }
     }
     found.extend(open.into_values());

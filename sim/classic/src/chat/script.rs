@@ -7,7 +7,7 @@ mod command;
 mod faults;
 
 use super::{Grid, Setup, server};
-use chatroom_chat::{ChatEvent, ChatServer, Config, MASTERS, MAX_SERVERS, NodeEvent};
+use chatroom_chat::{ChatServer, Config, MASTERS, MAX_SERVERS, NodeEvent};
 use chatroom_machine::{Duration, Instant};
 use chatroom_sim::engine::{Engine, Spawn, World};
 use chatroom_sim::generate::Profile;
@@ -150,16 +150,7 @@ impl LineObserver<ChatServer> for GridObserver {
                 match event {
                     NodeEvent::Up { peer, .. } => *up |= 1 << peer,
                     NodeEvent::Down { peer, .. } => *up &= !(1 << peer),
-                    NodeEvent::Closed { .. }
-                    | NodeEvent::Protocol(ChatEvent::Delivered { .. })
-                    | NodeEvent::Skipped { .. }
-                    | NodeEvent::Incompatible { .. }
-                    | NodeEvent::StreamStarted { .. }
-                    | NodeEvent::Resized { .. }
-                    | NodeEvent::AcceptFailed { .. }
-                    | NodeEvent::Protocol(ChatEvent::LogFull { .. })
-                    | NodeEvent::Protocol(ChatEvent::Gap { .. })
-                    | NodeEvent::Ending => {}
+                    _ => {}
                 }
             }
             Event::Started { who } => self.up[who.host.index()] = 1 << who.host.0,
@@ -184,23 +175,7 @@ impl LineObserver<ChatServer> for GridObserver {
                 let peer = self.peers.get(&(*link, who.host));
                 self.messages.extend(peer.map(|peer| (who.host.0, peer.0)));
             }
-            Event::Change { .. }
-            | Event::Ended { .. }
-            | Event::Paused { .. }
-            | Event::Resumed { .. }
-            | Event::Dialling { .. }
-            | Event::DialFailed { .. }
-            | Event::Opened { .. }
-            | Event::Refused { .. }
-            | Event::Sent { .. }
-            | Event::Received { .. }
-            | Event::Lost { .. }
-            | Event::Closed { .. }
-            | Event::ClientOpened { .. }
-            | Event::ClientSent { .. }
-            | Event::ClientReceived { .. }
-            | Event::Disk { .. }
-            | Event::Over => {}
+            _ => {}
         }
         Ok(())
     }

@@ -617,40 +617,39 @@ impl Judge {
             self.sometimes.hit(exemption);
         }
         let late = context.now > self.heal + RESTART_LIMIT;
-        if let Event::Started { who } = event {
-            self.unsettled |= late;
-            self.up.insert(who.host);
-            self.last_change = context.now;
-        } else if let Event::Ended { who, how } = event {
-            self.unsettled |= late;
-            self.may_abort = true;
-            self.up.remove(&who.host);
-            if *how == Ending::Done {
-                self.sometimes.hit("crashed after sending");
+        match event {
+            Event::Started { who } => {
+                self.unsettled |= late;
+                self.up.insert(who.host);
+                self.last_change = context.now;
             }
-            let member = self.current.remove(&who.host);
-            let alone = context.now.since(self.last_change) >= ALONE + self.slow;
-            self.last_change = context.now;
-            if self.up.is_empty() {
-                self.last_to_fail = Some(who.host).filter(|_| member && alone);
-                self.failures += 1;
-                self.sometimes.hit("total failure");
+            Event::Ended { who, how } => {
+                self.unsettled |= late;
+                self.may_abort = true;
+                self.up.remove(&who.host);
+                if *how == Ending::Done {
+                    self.sometimes.hit("crashed after sending");
+                }
+                let member = self.current.remove(&who.host);
+                let alone = context.now.since(self.last_change) >= ALONE + self.slow;
+                self.last_change = context.now;
+                if self.up.is_empty() {
+                    self.last_to_fail = Some(who.host).filter(|_| member && alone);
+                    self.failures += 1;
+                    self.sometimes.hit("total failure");
+                }
             }
-        } else if let Event::Change {
-            change: Change::Open(client, _),
-        } = event
-        {
-            self.asked.remove(client);
-        } else if let Event::Over = event {
-            return self.check_end(context);
-        } else if let Event::Emitted {
-            who,
-            event: NodeEvent::Protocol(event),
-            ..
-        } = event
-            && !self.is_exempt(who.host)
-        {
-            match event {
+            Event::Change {
+                change: Change::Open(client, _),
+            } => {
+                self.asked.remove(client);
+            }
+            Event::Over => return self.check_end(context),
+            Event::Emitted {
+                who,
+                event: NodeEvent::Protocol(event),
+                ..
+            } if !self.is_exempt(who.host) => match event {
                 CommitEvent::Recorded { pending } => {
                     return self.recorded(context.step, who.host, pending);
                 }
@@ -685,7 +684,8 @@ impl Judge {
                     });
                 }
                 CommitEvent::OtherAcceptors { .. } => {}
-            }
+            },
+            _ => {}
         }
         Ok(())
     }

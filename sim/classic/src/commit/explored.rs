@@ -97,17 +97,17 @@ impl Model for Explored {
             return;
         };
         let history = state.history_mut();
-        if let CommitEvent::Decided { decision } = event {
-            history.decide(host, decision);
-        } else if let CommitEvent::Recorded { pending } = event
-            && !history.decisions.contains_key(&pending.txn)
-        {
-            let (all, voted) = history.votes.entry(pending.txn).or_default();
-            all.extend(pending.participants.iter());
-            // A pre-commit is recorded too, whatever its receiver voted.
-            if !pending.committable {
-                voted.insert(host.into());
+        match event {
+            CommitEvent::Decided { decision } => history.decide(host, decision),
+            CommitEvent::Recorded { pending } if !history.decisions.contains_key(&pending.txn) => {
+                let (all, voted) = history.votes.entry(pending.txn).or_default();
+                all.extend(pending.participants.iter());
+                // A pre-commit is recorded too, whatever its receiver voted.
+                if !pending.committable {
+                    voted.insert(host.into());
+                }
             }
+            _ => {}
         }
     }
 

@@ -83,31 +83,35 @@ impl Taint {
     }
 
     fn follow_disks<N>(&mut self, event: &Event<'_, N>) -> Option<(Host, &'static str)> {
-        if let Event::Change {
-            change: Change::Disk(host, fault),
-        } = event
-        {
-            if may_roll_back(*fault) {
-                self.tampered.insert(*host);
-            } else if *fault == DiskFault::Lose {
-                self.tampered.remove(host);
-                self.reasons.remove(host);
+        match event {
+            Event::Change {
+                change: Change::Disk(host, fault),
+            } => {
+                if may_roll_back(*fault) {
+                    self.tampered.insert(*host);
+                } else if *fault == DiskFault::Lose {
+                    self.tampered.remove(host);
+                    self.reasons.remove(host);
+                }
             }
-        } else if let Event::Disk { who, event } = event {
-            if let DiskEvent::Stored {
-                volume,
-                first,
-                count,
-            } = *event
-            {
-                self.durable
-                    .insert((who.host, volume), first + count as u64);
-            } else if let DiskEvent::RecoveryDone { volume, next } = *event
-                && self.durable.insert((who.host, volume), next) > Some(next)
-                && self.tampered.contains(&who.host)
-            {
-                return Some((who.host, ROLLED_BACK));
-            }
+            Event::Disk { who, event } => match *event {
+                DiskEvent::Stored {
+                    volume,
+                    first,
+                    count,
+                } => {
+                    self.durable
+                        .insert((who.host, volume), first + count as u64);
+                }
+                DiskEvent::RecoveryDone { volume, next }
+                    if self.durable.insert((who.host, volume), next) > Some(next)
+                        && self.tampered.contains(&who.host) =>
+                {
+                    return Some((who.host, ROLLED_BACK));
+                }
+                _ => {}
+            },
+            _ => {}
         }
         None
     }

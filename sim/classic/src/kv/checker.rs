@@ -424,16 +424,17 @@ impl Judge {
             self.histories.push(self.empty_history.clone());
             self.sometimes.hit("began a new history");
         }
-        if let Event::Over = event {
-            self.check_answers()?;
-            self.check_unanswered(context.now)
-                .map_err(|finding| finding.at(context.step))?;
-        } else if let Event::Emitted {
-            event: NodeEvent::Protocol(PaxosEvent::Restored { .. }),
-            ..
-        } = event
-        {
-            self.sometimes.hit("installed a peer's snapshot");
+        match event {
+            Event::Over => {
+                self.check_answers()?;
+                self.check_unanswered(context.now)
+                    .map_err(|finding| finding.at(context.step))?;
+            }
+            Event::Emitted {
+                event: NodeEvent::Protocol(PaxosEvent::Restored { .. }),
+                ..
+            } => self.sometimes.hit("installed a peer's snapshot"),
+            _ => {}
         }
         Ok(())
     }

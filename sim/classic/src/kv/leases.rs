@@ -51,10 +51,10 @@ impl Leases {
         let mut drift = 0;
         let mut jumps = Vec::new();
         for event in &plan.events {
-            if let Change::Drift(_, ppm) = event.change {
-                drift = u64::try_from(ppm).unwrap_or(0).max(drift);
-            } else if let Change::Jump(_, by) = event.change {
-                jumps.push((event.at, by));
+            match event.change {
+                Change::Drift(_, ppm) => drift = u64::try_from(ppm).unwrap_or(0).max(drift),
+                Change::Jump(_, by) => jumps.push((event.at, by)),
+                _ => {}
             }
         }
         Self {

@@ -66,27 +66,28 @@ impl Losses {
     ) -> bool {
         let had_state = !self.with_state.is_empty();
         let has_disks = !availability.is_ephemeral();
-        if let Event::Started { who } = event {
-            self.with_state.insert(who.host);
-        } else if let Event::Ended { who, .. } = event
-            && !has_disks
-        {
-            self.with_state.remove(&who.host);
-        } else if let Event::Change { change } = event {
-            if let Change::Disk(host, DiskFault::Lose) = change
-                && has_disks
-            {
-                self.with_state.remove(host);
-                self.lost_disks.insert(*host);
-            } else if let Change::Disk(host, DiskFault::Restore) = change
-                && has_disks
-                && availability.has_new_log()
-            {
-                self.with_state.insert(*host);
-                self.doubt = self.doubt.max(Some(Doubt::RolledBack));
-            } else if let Change::Damage(_, 1..) = change {
-                self.doubt = Some(Doubt::Damaged);
+        match event {
+            Event::Started { who } => {
+                self.with_state.insert(who.host);
             }
+            Event::Ended { who, .. } if !has_disks => {
+                self.with_state.remove(&who.host);
+            }
+            Event::Change { change } => match change {
+                Change::Disk(host, DiskFault::Lose) if has_disks => {
+                    self.with_state.remove(host);
+                    self.lost_disks.insert(*host);
+                }
+                Change::Disk(host, DiskFault::Restore)
+                    if has_disks && availability.has_new_log() =>
+                {
+                    self.with_state.insert(*host);
+                    self.doubt = self.doubt.max(Some(Doubt::RolledBack));
+                }
+                Change::Damage(_, 1..) => self.doubt = Some(Doubt::Damaged),
+                _ => {}
+            },
+            _ => {}
         }
         if availability.has_new_log() || self.lost_disks.len() == self.hosts {
             self.doubt = self.doubt.max(Some(Doubt::VotersLost));

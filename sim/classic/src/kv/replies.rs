@@ -77,21 +77,20 @@ fn fits(request: &str, reply: &str) -> bool {
 
 impl Replies {
     pub(super) fn observe(&mut self, event: &Event<'_, NodeEvent>) {
-        if let Event::ClientOpened { client, link } = *event {
-            self.connections.insert(
-                client,
-                Connection {
+        match *event {
+            Event::ClientOpened { client, link } => {
+                let connection = Connection {
                     link,
                     ..Connection::default()
-                },
-            );
-        } else if let Event::ClientLost { client, .. } | Event::ClientClosed { client, .. } = event
-        {
-            self.connections.remove(client);
-        } else if let Event::Opened { who, link, .. } = event {
-            self.accepted.insert(*link, who.host);
-        } else if let Event::Ended { who, .. } = event {
-            self.accepted.retain(|_, host| *host != who.host);
+                };
+                self.connections.insert(client, connection);
+            }
+            Event::ClientLost { client, .. } | Event::ClientClosed { client, .. } => {
+                self.connections.remove(&client);
+            }
+            Event::Opened { who, link, .. } => _ = self.accepted.insert(link, who.host),
+            Event::Ended { who, .. } => self.accepted.retain(|_, host| *host != who.host),
+            _ => {}
         }
     }
 

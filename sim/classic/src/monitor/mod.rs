@@ -112,36 +112,34 @@ impl<D: Decoder> Monitor<D> {
         if self.exemption.is_some() {
             return Ok(());
         }
-        if let Event::Sent {
-            who, link, bytes, ..
-        } = *event
-        {
-            self.sent(context.step, who, link, bytes);
-        } else if let Event::Disk { who, event } = *event {
-            self.follow_disk(context, who, event);
-        } else if let Event::Emitted { event, .. } = *event {
-            self.decoder.event(event);
-        } else if let Event::Opened {
-            who,
-            link,
-            peer: Peer::Host(_),
-            ..
-        } = *event
-        {
-            self.streams.insert((who.host, link), Stream::default());
-        } else if let Event::Closed { who, link, .. } = *event {
-            self.streams.remove(&(who.host, link));
-        } else if let Event::Started { who } = *event
-            && self.tampered.contains(&who.host)
-        {
-            self.suspects.insert(who);
-        } else if let Event::Ended { who, .. } = *event {
-            self.streams.retain(|(host, _), _| *host != who.host);
-            for group in self.groups.values_mut() {
-                group.exit(who.host);
+        match *event {
+            Event::Sent {
+                who, link, bytes, ..
+            } => self.sent(context.step, who, link, bytes),
+            Event::Disk { who, event } => self.follow_disk(context, who, event),
+            Event::Emitted { event, .. } => self.decoder.event(event),
+            Event::Opened {
+                who,
+                link,
+                peer: Peer::Host(_),
+                ..
+            } => {
+                self.streams.insert((who.host, link), Stream::default());
             }
-        } else if let Event::Change { change } = *event {
-            self.follow_fault(change);
+            Event::Closed { who, link, .. } => {
+                self.streams.remove(&(who.host, link));
+            }
+            Event::Started { who } if self.tampered.contains(&who.host) => {
+                self.suspects.insert(who);
+            }
+            Event::Ended { who, .. } => {
+                self.streams.retain(|(host, _), _| *host != who.host);
+                for group in self.groups.values_mut() {
+                    group.exit(who.host);
+                }
+            }
+            Event::Change { change } => self.follow_fault(change),
+            _ => {}
         }
         Ok(())
     }
@@ -184,10 +182,7 @@ impl<D: Decoder> Monitor<D> {
                     self.apply(context.step, who, replica, Fact::Recovered(record));
                 }
             }
-            DiskEvent::Storing { .. }
-            | DiskEvent::Stored { .. }
-            | DiskEvent::RecoveryDone { .. }
-            | DiskEvent::Failed { .. } => {}
+            _ => {}
         }
     }
 
@@ -210,22 +205,26 @@ impl<D: Decoder> Monitor<D> {
     }
 
     fn follow_fault(&mut self, change: &Change) {
-        if let Change::Damage(_, 1..) = change {
-            self.exemption = Some("exempt: Paxos's rules, after a link began to flip bits");
-        } else if let Change::Disk(host, DiskFault::Lose) = change {
-            self.tampered.remove(host);
-            for group in self.groups.values_mut() {
-                group.lose_state(*host);
+        match change {
+            Change::Damage(_, 1..) => {
+                self.exemption = Some("exempt: Paxos's rules, after a link began to flip bits")
             }
-        } else if let Change::Disk(
-            host,
-            DiskFault::Restore
-            | DiskFault::Flip(_)
-            | DiskFault::CutFile(_)
-            | DiskFault::LoseFile(_),
-        ) = change
-        {
-            self.tampered.insert(*host);
+            Change::Disk(host, DiskFault::Lose) => {
+                self.tampered.remove(host);
+                for group in self.groups.values_mut() {
+                    group.lose_state(*host);
+                }
+            }
+            Change::Disk(
+                host,
+                DiskFault::Restore
+                | DiskFault::Flip(_)
+                | DiskFault::CutFile(_)
+                | DiskFault::LoseFile(_),
+            ) => {
+                self.tampered.insert(*host);
+            }
+            _ => {}
         }
     }
 

@@ -131,72 +131,63 @@ impl Availability {
 
     pub(crate) fn observe(&mut self, now: Instant, event: &Event<'_, NodeEvent>) {
         let late = now > self.heal + BACK;
-        if let Event::Started { who } = event {
-            self.late |= late;
-            self.up.insert(who.host, who.number);
-            self.started.insert(who.host, who.number);
-        } else if let Event::Ended { who, .. } = event {
-            self.late |= late;
-            self.up.remove(&who.host);
-            if self.is_ephemeral {
-                self.losses += 1;
-                self.new_log |= self.decided && self.voters() == 0;
+        match *event {
+            Event::Started { who } => {
+                self.late |= late;
+                self.up.insert(who.host, who.number);
+                self.started.insert(who.host, who.number);
             }
-        } else if let Event::Change {
-            change: Change::Disk(host, DiskFault::Lose),
-        } = event
-        {
-            if !self.is_ephemeral {
-                self.lose(*host);
+            Event::Ended { who, .. } => {
+                self.late |= late;
+                self.up.remove(&who.host);
+                if self.is_ephemeral {
+                    self.losses += 1;
+                    self.new_log |= self.decided && self.voters() == 0;
+                }
             }
-        } else if let Event::Change {
-            change: Change::Disk(_, DiskFault::Restore),
-        } = event
-        {
-            self.new_log |= self.hides_old_disks && !self.is_ephemeral;
-        } else if let Event::Change {
-            change:
-                Change::Disk(host, DiskFault::Flip(_) | DiskFault::CutFile(_) | DiskFault::LoseFile(_)),
-        } = event
-        {
-            self.damaged = Some(*host);
-        } else if let Event::Emitted {
-            event: NodeEvent::Protocol(PaxosEvent::VotesLost { servers, .. }),
-            ..
-        } = event
-            && let Some(host) = self
-                .damaged
-                .take_if(|host| servers.contains(&host.0.into()))
-        {
-            // The server started with the damage, and its peers noticed what it has forgotten.
-            self.lose(host);
-        } else if let Event::Emitted {
-            event: NodeEvent::Protocol(PaxosEvent::Decided { .. } | PaxosEvent::Restored { .. }),
-            ..
-        } = event
-        {
-            self.decided = true;
-        } else if let Event::Emitted {
-            who,
-            event: NodeEvent::Protocol(PaxosEvent::Leading { .. }),
-            ..
-        } = event
-        {
-            self.leader = Some(who.host);
-        } else if let Event::Emitted {
-            event: NodeEvent::Protocol(PaxosEvent::Members { since, members }),
-            ..
-        } = event
-            && self.members.as_ref().is_none_or(|(last, _)| since > last)
-        {
-            if let Some(leader) = self.leader
-                && members.ids().all(|id| id != u32::from(leader.0))
+            Event::Change {
+                change: &Change::Disk(host, fault),
+            } => match fault {
+                DiskFault::Lose if !self.is_ephemeral => self.lose(host),
+                DiskFault::Restore => self.new_log |= self.hides_old_disks && !self.is_ephemeral,
+                DiskFault::Flip(_) | DiskFault::CutFile(_) | DiskFault::LoseFile(_) => {
+                    self.damaged = Some(host)
+                }
+                _ => {}
+            },
+            Event::Emitted {
+                who,
+                event: NodeEvent::Protocol(event),
+                ..
+            } => self.observe_protocol(now, who.host, event),
+            _ => {}
+        }
+    }
+
+    fn observe_protocol(&mut self, now: Instant, host: Host, event: &PaxosEvent) {
+        match event {
+            PaxosEvent::VotesLost { servers, .. } => {
+                // The server started with the damage, and its peers noticed what it has forgotten.
+                let is_named = |host: &mut Host| servers.contains(&host.0.into());
+                if let Some(host) = self.damaged.take_if(is_named) {
+                    self.lose(host);
+                }
+            }
+            PaxosEvent::Decided { .. } | PaxosEvent::Restored { .. } => self.decided = true,
+            PaxosEvent::Leading { .. } => self.leader = Some(host),
+            PaxosEvent::Members { since, members }
+                if self.members.as_ref().is_none_or(|(last, _)| since > last) =>
             {
-                self.leader = None;
-                self.leader_removed_at = Some(now);
+                if let Some(leader) = self.leader
+                    && members.ids().all(|id| id != u32::from(leader.0))
+                {
+                    self.leader = None;
+                    self.leader_removed_at = Some(now);
+                }
+                self.members_removed |= members.ids().count() < self.hosts;
+                self.members = Some((*since, (**members).clone()));
             }
-            self.members_removed |= members.ids().count() < self.hosts;
-            self.members = Some((*since, (**members).clone()));
+            _ => {}
         }
     }
 

@@ -442,23 +442,18 @@ impl Judge {
             return Ok(());
         }
         self.availability.check_refusal(context, event)?;
-        if let Event::Ended { who, .. } = event {
-            self.armed.remove(&who.host);
-        } else if let Event::ClientOpened { client, .. } = event {
-            self.readers.connect(*client);
-        } else if let Event::Started { .. } = event {
-            if self.next > 0 {
-                self.sometimes.hit("restarted with a log");
+        match event {
+            Event::Ended { who, .. } => {
+                self.armed.remove(&who.host);
             }
-        } else if let Event::Over = event {
-            self.check_end(context.now)?;
-        } else if let Event::Emitted {
-            who,
-            event: NodeEvent::Protocol(event),
-            ..
-        } = event
-        {
-            match event {
+            Event::ClientOpened { client, .. } => self.readers.connect(*client),
+            Event::Started { .. } if self.next > 0 => self.sometimes.hit("restarted with a log"),
+            Event::Over => self.check_end(context.now)?,
+            Event::Emitted {
+                who,
+                event: NodeEvent::Protocol(event),
+                ..
+            } => match event {
                 PaxosEvent::Decided { slot, value } => {
                     self.decide(context.step, who.host, *slot, value)?;
                 }
@@ -478,7 +473,8 @@ impl Judge {
                 PaxosEvent::Members { .. } => self.sometimes.hit("other members"),
                 PaxosEvent::NoVote { .. } => self.sometimes.hit("no vote"),
                 PaxosEvent::VotesLost { .. } => self.sometimes.hit("votes lost"),
-            }
+            },
+            _ => {}
         }
         Ok(())
     }

@@ -40,10 +40,14 @@ impl Begun {
 
     fn note_steps(&mut self, steps: &Steps) {
         for (_, step) in steps {
-            if let Directive::Call(made) = step {
-                self.called.insert(made.call.target.entity.clone());
-            } else if let Directive::Find(find) = step {
-                self.searched.insert(find.kind.clone());
+            match step {
+                Directive::Call(made) => {
+                    self.called.insert(made.call.target.entity.clone());
+                }
+                Directive::Find(find) => {
+                    self.searched.insert(find.kind.clone());
+                }
+                _ => {}
             }
         }
     }

@@ -280,22 +280,22 @@ impl Judge {
     }
 
     fn count(&mut self, event: &AgentsEvent) {
-        if let AgentsEvent::Restored { .. } = event {
-            self.sometimes.hit("went on with a peer's state");
-        } else if let AgentsEvent::Read { .. } = event {
-            self.sometimes.hit("read locally");
-        } else if let AgentsEvent::Lost { .. } = event {
-            self.sometimes.hit("lost a state that was not stored");
-        } else if let AgentsEvent::Table(table) = event {
-            let version = table.version();
-            if !table.is_settled() {
-                self.unsettled.insert(version);
-            } else if self.unsettled.contains(&(version - 1)) {
-                self.sometimes.hit("finished a change");
+        match event {
+            AgentsEvent::Restored { .. } => self.sometimes.hit("went on with a peer's state"),
+            AgentsEvent::Read { .. } => self.sometimes.hit("read locally"),
+            AgentsEvent::Lost { .. } => self.sometimes.hit("lost a state that was not stored"),
+            AgentsEvent::Table(table) => {
+                let version = table.version();
+                if !table.is_settled() {
+                    self.unsettled.insert(version);
+                } else if self.unsettled.contains(&(version - 1)) {
+                    self.sometimes.hit("finished a change");
+                }
+                if (0..3).all(|back| self.unsettled.contains(&version.saturating_sub(back))) {
+                    self.sometimes.hit("replaced an unfinished change");
+                }
             }
-            if (0..3).all(|back| self.unsettled.contains(&version.saturating_sub(back))) {
-                self.sometimes.hit("replaced an unfinished change");
-            }
+            _ => {}
         }
     }
 
@@ -493,54 +493,67 @@ impl Judge {
         if self.is_damaged {
             return Ok(());
         }
-        if let Event::Started { who } = event {
-            self.availability.faults.started(who.host, context.now);
-            self.has_two_handlers |= is_deployed(self.deploys, who.number);
-        } else if let Event::Ended { who, .. } = event {
-            self.availability.faults.ended(who.host, context.now);
-            self.accepted.retain(|(of, _), _| of != who);
-            self.reference.ended(who.host.0.into(), false);
-        } else if let Event::Change { change } = event {
-            self.availability.faults.changed(context.now, change);
-            if let Change::Disk(host, DiskFault::Lose) = change {
-                self.reference.ended(host.0.into(), true);
-            } else if let Change::Damage(_, 1..) = change {
-                self.is_damaged = true;
-                self.sometimes
-                    .hit("exempt: the rest of a run after a link began to flip bits");
+        match event {
+            Event::Started { who } => {
+                self.availability.faults.started(who.host, context.now);
+                self.has_two_handlers |= is_deployed(self.deploys, who.number);
             }
-        } else if let Event::Opened {
-            who,
-            conn,
-            link,
-            peer: Peer::Client(_),
-            ..
-        } = event
-        {
-            self.accepted.insert((*who, *conn), *link);
-        } else if let Event::ClientClosed { link, .. } | Event::ClientLost { link, .. } = event {
-            self.connections.entry(*link).or_default().has_left = true;
-        } else if let Event::ClientOpened { client, link } = event {
-            if let Some(replaced) = self.links.insert(*client, *link) {
-                self.connections.entry(replaced).or_default().has_left = true;
+            Event::Ended { who, .. } => {
+                self.availability.faults.ended(who.host, context.now);
+                self.accepted.retain(|(of, _), _| of != who);
+                self.reference.ended(who.host.0.into(), false);
             }
-        } else if let Event::Emitted { who, event, .. } = event {
-            if let NodeEvent::Protocol(event) = event {
-                return self.emitted(context.step, context.now, *who, event);
-            } else if let NodeEvent::Down { peer, reason, .. } = event {
-                return Violation::unless(
-                    *reason != CloseReason::FellBehind,
-                    BOUNDED,
-                    [context.step],
-                    || {
-                        format!(
-                            "server {who} queued more for server {peer} than its limit, and closed their link"
-                        )
-                    },
-                );
+            Event::Change { change } => {
+                self.availability.faults.changed(context.now, change);
+                match change {
+                    Change::Disk(host, DiskFault::Lose) => {
+                        self.reference.ended(host.0.into(), true)
+                    }
+                    Change::Damage(_, 1..) => {
+                        self.is_damaged = true;
+                        self.sometimes
+                            .hit("exempt: the rest of a run after a link began to flip bits");
+                    }
+                    _ => {}
+                }
             }
-        } else if let Event::Over = event {
-            return self.check_end(context.now);
+            Event::Opened {
+                who,
+                conn,
+                link,
+                peer: Peer::Client(_),
+                ..
+            } => {
+                self.accepted.insert((*who, *conn), *link);
+            }
+            Event::ClientClosed { link, .. } | Event::ClientLost { link, .. } => {
+                self.connections.entry(*link).or_default().has_left = true
+            }
+            Event::ClientOpened { client, link } => {
+                if let Some(replaced) = self.links.insert(*client, *link) {
+                    self.connections.entry(replaced).or_default().has_left = true;
+                }
+            }
+            Event::Emitted { who, event, .. } => match event {
+                NodeEvent::Protocol(event) => {
+                    return self.emitted(context.step, context.now, *who, event);
+                }
+                NodeEvent::Down { peer, reason, .. } => {
+                    return Violation::unless(
+                        *reason != CloseReason::FellBehind,
+                        BOUNDED,
+                        [context.step],
+                        || {
+                            format!(
+                                "server {who} queued more for server {peer} than its limit, and closed their link"
+                            )
+                        },
+                    );
+                }
+                _ => {}
+            },
+            Event::Over => return self.check_end(context.now),
+            _ => {}
         }
         Ok(())
     }

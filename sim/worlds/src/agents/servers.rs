@@ -67,13 +67,13 @@ impl Servers {
     }
 
     pub(super) fn emitted(&mut self, step: u64, at: Instant, event: &AgentsEvent) {
-        if let AgentsEvent::Leading { .. } = event {
-            self.last_election = (step, at);
-        } else if let AgentsEvent::Table(table) = event
-            && table.version() > self.table.version()
-        {
-            self.table = Arc::clone(table);
-            self.changed_at = at;
+        match event {
+            AgentsEvent::Leading { .. } => self.last_election = (step, at),
+            AgentsEvent::Table(table) if table.version() > self.table.version() => {
+                self.table = Arc::clone(table);
+                self.changed_at = at;
+            }
+            _ => {}
         }
     }
 

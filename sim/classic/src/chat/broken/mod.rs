@@ -213,15 +213,7 @@ impl Machine for Broken {
                         continue;
                     }
                 }
-                Action::Send(_)
-                | Action::Pause(_)
-                | Action::Resume(_)
-                | Action::PauseAccept(_)
-                | Action::ResumeAccept(_)
-                | Action::Store(_)
-                | Action::Discard { .. }
-                | Action::Event(_)
-                | Action::Halt(_) => {}
+                _ => {}
             }
             return Some(action);
         }

@@ -138,18 +138,7 @@ impl Faults {
                 }
             }
             // The chat stores nothing, so a power cut equals a crash.
-            Change::Disk(..)
-            | Change::Start(_)
-            | Change::Kill(..)
-            | Change::Pause(_)
-            | Change::Resume(_)
-            | Change::Stop(_)
-            | Change::Resize(..)
-            | Change::Open(..)
-            | Change::Say(..)
-            | Change::Finish(_)
-            | Change::Leave(_)
-            | Change::StopReading(..) => {}
+            _ => {}
         }
     }
 

@@ -256,29 +256,7 @@ impl Judge {
             }
             Change::Resize(host, servers) => self.members.set_target(now, *host, *servers),
             Change::ExhaustDescriptors(_, true) => self.sometimes.hit(cases::ACCEPT_RETRY),
-            Change::ExhaustDescriptors(_, false)
-            | Change::Start(_)
-            | Change::Kill(..)
-            | Change::Pause(_)
-            | Change::Resume(_)
-            | Change::Stop(_)
-            | Change::Drift(..)
-            | Change::Cut(_)
-            | Change::Mend(_)
-            | Change::Clog(_)
-            | Change::Unclog(_)
-            | Change::Lag(..)
-            | Change::Connects(..)
-            | Change::Reset(_)
-            | Change::HalfOpen(_)
-            | Change::Damage(..)
-            | Change::Buffer(..)
-            | Change::Disk(..)
-            | Change::Heal
-            | Change::Open(..)
-            | Change::Say(..)
-            | Change::Finish(_)
-            | Change::Leave(_) => {}
+            _ => {}
         }
     }
 

@@ -198,14 +198,7 @@ impl Judge {
             }
             // A damaged line joined others with the `hello`, which then came too late to resume.
             CloseReason::NoGreeting => self.damaged,
-            CloseReason::Refused
-            | CloseReason::DialTimeout
-            | CloseReason::Crowded
-            | CloseReason::Contested
-            | CloseReason::Http
-            | CloseReason::Tls
-            | CloseReason::Full
-            | CloseReason::Idle => false,
+            _ => false,
         };
         if right {
             return Ok(());

@@ -80,25 +80,7 @@ impl Judge {
                     client.expected_events.is_some() || client.watch_ambiguous
                 })
             }
-            CloseReason::Silent
-            | CloseReason::Replaced
-            | CloseReason::OtherProtocol
-            | CloseReason::OtherGrid
-            | CloseReason::OtherSize
-            | CloseReason::NoGreeting
-            | CloseReason::Refused
-            | CloseReason::DialTimeout
-            | CloseReason::TooLong
-            | CloseReason::NotUtf8
-            | CloseReason::Malformed
-            | CloseReason::OutsideGrid
-            | CloseReason::OwnId
-            | CloseReason::OtherId
-            | CloseReason::ShouldNotDial
-            | CloseReason::NoIdentity
-            | CloseReason::Contested
-            | CloseReason::Tls
-            | CloseReason::Removed => false,
+            _ => false,
         };
         let held = &self.links[link];
         let unread = held.client_sent - held.server_received.min(held.client_sent);

@@ -39,17 +39,14 @@ pub(super) fn check(history: &History) -> Checked {
 
 /// Returns the arguments of the call that an effect makes, and those of its callback.
 const fn caused_arguments(effect: &Effect) -> [Option<&String>; 2] {
-    if let Effect::Send { call, context, .. } = effect {
-        [Some(&call.arguments), Some(context)]
-    } else if let Effect::PendingRequest(pending_request) = effect {
-        [
+    match effect {
+        Effect::Send { call, context, .. } => [Some(&call.arguments), Some(context)],
+        Effect::PendingRequest(pending_request) => [
             Some(&pending_request.call.arguments),
             Some(&pending_request.context),
-        ]
-    } else if let Effect::Ask { context, .. } = effect {
-        [None, Some(context)]
-    } else {
-        [None, None]
+        ],
+        Effect::Ask { context, .. } => [None, Some(context)],
+        _ => [None, None],
     }
 }
 

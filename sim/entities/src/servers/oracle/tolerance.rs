@@ -16,10 +16,10 @@ impl Tolerance {
         let mut jumps = 0;
         let mut drift = 0;
         for event in &plan.events {
-            if let Change::Jump(_, by) = event.change {
-                jumps += by.as_micros();
-            } else if let Change::Drift(_, ppm) = event.change {
-                drift = u64::try_from(ppm).unwrap_or(0).max(drift);
+            match event.change {
+                Change::Jump(_, by) => jumps += by.as_micros(),
+                Change::Drift(_, ppm) => drift = u64::try_from(ppm).unwrap_or(0).max(drift),
+                _ => {}
             }
         }
         Self { jumps, drift }

@@ -70,13 +70,15 @@ impl ApplicationTest {
         let mut sessions = Vec::<Session>::new();
         for seed in 0..SEEDS {
             for directive in self.worker.workload(Code::New, seed, CALLS)? {
-                if let Directive::Call(made) = directive {
-                    calls.push(made);
-                } else if let Directive::Session(session) = directive {
-                    let alike = sessions.iter().filter(|known| known.name == session.name);
-                    if alike.count() < SESSIONS {
-                        sessions.push(session);
+                match directive {
+                    Directive::Call(made) => calls.push(made),
+                    Directive::Session(session) => {
+                        let alike = sessions.iter().filter(|known| known.name == session.name);
+                        if alike.count() < SESSIONS {
+                            sessions.push(session);
+                        }
                     }
+                    _ => {}
                 }
             }
         }

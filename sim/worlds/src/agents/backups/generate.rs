@@ -60,12 +60,14 @@ pub(super) fn keeps_quorums(plan: &Plan) -> bool {
         .collect();
     events.sort_by_key(|event| event.at);
     for event in events {
-        if let Change::Start(host) | Change::Resume(host) = &event.change {
-            down.remove(host);
-        } else if let Change::Kill(host, _) | Change::Disk(host, _) | Change::Pause(host) =
-            &event.change
-        {
-            down.insert(*host);
+        match &event.change {
+            Change::Start(host) | Change::Resume(host) => {
+                down.remove(host);
+            }
+            Change::Kill(host, _) | Change::Disk(host, _) | Change::Pause(host) => {
+                down.insert(*host);
+            }
+            _ => {}
         }
     }
     down.len() <= survives_one_failure(plan).into()
