@@ -1,5 +1,5 @@
 //! Hostile connections and malformed input at every port of a running grid, on each runtime. The
-//! grid must keep delivering every message, and its memory use must stay flat.
+//! grid must keep delivering every message, and must leak neither memory nor descriptors.
 //!
 //! `CHATROOM_ATTACKS` is the number of attacks on each kind of port: 2,000 by default, which takes
 //! a few seconds. The long run uses 200,000:
@@ -14,6 +14,7 @@ use crate::grid::server::{TIMEOUT, connect};
 use crate::grid::{Kind, RecordedGrid, all, link_port, long_timeouts, master_port, until};
 use rustix::net::sockopt::set_socket_linger;
 use std::collections::VecDeque;
+use std::fs;
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -93,6 +94,8 @@ fn check_under_attack(kind: Kind) {
     (0..3).for_each(|id| grid.start(id));
     grid.wait_alive(&[0, 1, 2]);
     let pump = Pump::start(&grid, &[0, 1, 2]);
+    let descriptors = |id| fs::read_dir(format!("/proc/{}/fd", grid.pid(id))).map(Iterator::count);
+    let idle = [0, 1, 2].map(|id| descriptors(id).unwrap_or_default());
     let count = attacks();
     // A tenth of the attacks first, so that the baseline includes the memory that an attack
     // occupies.
@@ -110,6 +113,9 @@ fn check_under_attack(kind: Kind) {
         grid.master(1).alive() == [0, 1, 2]
     });
     pump.stop_and_check(&grid);
+    until("the attackers' connections are closed", || {
+        (0..3).all(|id| descriptors(id).unwrap_or_default() <= idle[id])
+    });
     for (before, after) in before.into_iter().zip(after) {
         assert!(
             after <= before + MAX_GROWTH,

@@ -1,8 +1,8 @@
 //! Short soak tests, which verify that the harnesses run their checks and find no violation. Long
-//! ones are separate programs, `chatroom-soak` and `chatroom-soak-kv`.
+//! ones use the program `chatroom-soak-kv`.
 
-use chatroom_kit::{repeat_if_stalled, strict};
-use chatroom_soak::{Runtimes, Settings, run, store};
+use chatroom_kit::repeat_if_stalled;
+use chatroom_soak::store;
 use std::env;
 use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -21,34 +21,6 @@ fn run_alone() -> MutexGuard<'static, ()> {
 fn binary() -> PathBuf {
     env::var_os("CHATROOM_TEST_BINARY")
         .map_or_else(|| env!("CARGO_BIN_EXE_chatroom").into(), PathBuf::from)
-}
-
-#[test]
-fn short_soak_finds_no_violation() {
-    let _guard = run_alone();
-    repeat_if_stalled(|| {
-        let report = run(&Settings {
-            binary: binary(),
-            servers: 4,
-            time: Duration::from_secs(10),
-            checkpoint: Duration::from_secs(4),
-            runtimes: Runtimes::Mixed,
-            seed: 5,
-            strict: strict(),
-        })
-        .unwrap();
-        let ledger = &report.ledger;
-        assert_eq!(ledger.violations, 0, "{report}");
-        // The harness has checked log entries, replies, deaths, and servers that ran throughout.
-        assert!(ledger.entries > 500, "{report}");
-        assert!(ledger.replies > 8, "{report}");
-        assert!(ledger.deaths.count > 0, "{report}");
-        let permanent = report
-            .permanent
-            .iter()
-            .filter(|series| series.first.is_some());
-        assert_eq!(permanent.count(), 2, "{report}");
-    });
 }
 
 #[test]

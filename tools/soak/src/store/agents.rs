@@ -10,7 +10,7 @@ use super::grid::UpGrid;
 use super::locks::{self, CalmClock, Contest};
 use super::progress::{self, Probe};
 use super::{Report, Settings, TICK, inject_faults};
-use crate::incarnation::lock;
+use crate::lock;
 use chatroom_agents::examples::fill;
 use chatroom_agents::{AgentSpec, Composition};
 use chatroom_kit::{TIMEOUT, retry};

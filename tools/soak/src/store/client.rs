@@ -2,7 +2,7 @@
 
 use super::history::History;
 use super::python::Python;
-use crate::incarnation::lock;
+use crate::lock;
 use chatroom_client::{Config, Error, ErrorCode, Store};
 use chatroom_worlds::kv::{Operation, parse_operation};
 use fastrand::Rng;

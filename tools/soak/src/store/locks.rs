@@ -7,7 +7,7 @@ mod checker;
 
 use super::Report;
 use super::client::{ask, connect};
-use crate::incarnation::lock;
+use crate::lock;
 use chatroom_agents::AgentSpec;
 use checker::{Call, Hold, Outcome, RIVAL_TTL};
 use fastrand::Rng;

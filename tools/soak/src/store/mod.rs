@@ -17,7 +17,7 @@ mod writes;
 
 pub use agents::run as run_agents;
 
-use crate::incarnation::lock;
+use crate::lock;
 use client::{Kind, LIMIT, Shared};
 use fastrand::Rng;
 use grid::UpGrid;

@@ -3,7 +3,7 @@
 use super::PROGRESS;
 use super::client::{Kind, Shared};
 use super::python::Python;
-use crate::incarnation::lock;
+use crate::lock;
 use chatroom_client::{Change, Error, ErrorCode, Store};
 use std::io;
 use std::sync::atomic::Ordering;
