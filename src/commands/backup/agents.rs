@@ -474,8 +474,12 @@ mod tests {
         let mut attempts = 0;
         let begin = |_: &mut Frames| {
             attempts += 1;
-            let code = codes.get(attempts - 1);
-            code.map_or(Ok(()), |code| Err(Error::new(*code, "no").into()))
+            let Some(&code) = codes.get(attempts - 1) else {
+                return Ok(());
+            };
+            let mut error = Error::from(io::Error::other("no"));
+            error.code = code;
+            Err(error.into())
         };
         let outcome = with_failover(&config, Duration::MAX, begin, |_, ()| Ok(()));
         let outcome = outcome.map_err(|why| match why {
