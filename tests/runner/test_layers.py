@@ -44,7 +44,7 @@ class Layers(unittest.TestCase):
         chosen = suites.core(suites.find_suites(cargo.test_targets()))
         packages = {suite.target.package.removeprefix("chatroom-") for suite in chosen if suite.target}
         built = set().union(*(built_for(package, "normal,build,dev")[0] for package in packages))
-        self.assertEqual(built, SIMULATION | CLASSIC | {"driver", "process", "runtime-smol", "runtime-std"})
+        self.assertEqual(built, SIMULATION | CLASSIC | {"driver", "process", "runtime-smol", "runtime-std", "test-drivers"})
 
     def test_a_part_of_the_tests_has_the_features_of_all(self):
         others = ["--workspace", *(f"--exclude={package}" for package in [*cargo.BENCHMARKS, cargo.FEATURES])]

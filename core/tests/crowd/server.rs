@@ -1,9 +1,8 @@
 //! A server in memory, whose protocol has requests and replies of any size.
 
-use chatroom_core::{
-    CloseReason, Config, Context, Limits, MASTERS, NoEvent, Node, Protocol, Receipt,
-};
-use chatroom_machine::{Action, Conn, Duration, Incoming, Instant, Machine, gather};
+use chatroom_core::{CloseReason, Config, Context, Limits, NoEvent, Node, Protocol, Receipt};
+use chatroom_machine::{Checks, Conn, Duration, Instant};
+use chatroom_test_drivers::{Disk, Solo};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 pub(super) const LONGEST: usize = 32 << 10;
@@ -110,96 +109,24 @@ pub(super) fn reply(length: usize) -> String {
     "r".repeat(length) + "\n"
 }
 
-pub(super) struct Server {
-    pub(super) node: Node<Sizes>,
-    pub(super) now: Instant,
-    pub(super) paused: BTreeSet<Conn>,
-    pub(super) closed: BTreeSet<Conn>,
+pub(super) type Server = Solo<Node<Sizes>>;
+
+/// Thorough checks would visit every client after each call.
+pub(super) fn start(node: Node<Sizes>) -> Server {
+    Solo::idle(node, Checks::quick()).boot(Disk::default())
 }
 
-impl Server {
-    pub(super) fn start(mut node: Node<Sizes>) -> Self {
-        node.handle_start(Instant::ZERO);
-        Self {
-            node,
-            now: Instant::ZERO,
-            paused: BTreeSet::new(),
-            closed: BTreeSet::new(),
-        }
-    }
+pub(super) fn with_budget(bytes: usize) -> Server {
+    let node = Node::new(Config::new(0, 1)).unwrap();
+    start(node.with_client_memory(bytes).unwrap())
+}
 
-    pub(super) fn with_budget(bytes: usize) -> Self {
-        let node = Node::new(Config::new(0, 1)).unwrap();
-        Self::start(node.with_client_memory(bytes).unwrap())
-    }
-
-    pub(super) fn drain(&mut self) {
-        while let Some(action) = self.node.poll() {
-            match action {
-                Action::Pause(conn) => assert!(self.paused.insert(conn)),
-                Action::Resume(conn) => assert!(self.paused.remove(&conn)),
-                Action::Close(conn) => assert!(self.closed.insert(conn)),
-                Action::Dial { .. }
-                | Action::Send(_)
-                | Action::PauseAccept(_)
-                | Action::ResumeAccept(_)
-                | Action::Store(_)
-                | Action::Discard { .. }
-                | Action::Event(_)
-                | Action::Halt(_) => {}
-            }
-        }
-    }
-
-    pub(super) fn connect(&mut self) -> Conn {
-        let conn = self
-            .node
-            .handle_accepted(self.now, MASTERS, Incoming::default());
-        self.drain();
-        conn.unwrap()
-    }
-
-    /// Connects `count` clients, each of which sends `text`.
-    pub(super) fn crowd(&mut self, count: usize, text: &str) -> Vec<Conn> {
-        let join = |_| {
-            let conn = self.connect();
-            self.send(conn, text);
-            conn
-        };
-        (0..count).map(join).collect()
-    }
-
-    pub(super) fn send(&mut self, conn: Conn, text: &str) {
-        self.node
-            .handle_bytes(self.now, conn, text.as_bytes())
-            .unwrap();
-        self.drain();
-    }
-
-    pub(super) fn read(&mut self, conn: Conn, most: usize) -> String {
-        let bytes = gather(&self.node, conn, most).into_owned();
-        if !bytes.is_empty() {
-            self.node.handle_sent(self.now, conn, bytes.len()).unwrap();
-            self.drain();
-        }
-        String::from_utf8(bytes).unwrap()
-    }
-
-    pub(super) fn read_all(&mut self, conn: Conn) -> String {
-        self.read(conn, usize::MAX)
-    }
-
-    pub(super) fn advance(&mut self, time: Duration) {
-        let until = self.now + time;
-        while let Some(timeout) = self
-            .node
-            .poll_timeout()
-            .filter(|timeout| timeout.at <= until)
-        {
-            self.now = self.now.max(timeout.at);
-            self.node.handle_timeout(self.now);
-            self.drain();
-        }
-        self.now = until;
-    }
+/// Connects `count` clients, each of which sends `text`.
+pub(super) fn crowd(server: &mut Server, count: usize, text: &str) -> Vec<Conn> {
+    let join = |_| {
+        let conn = server.client();
+        server.send(conn, text);
+        conn
+    };
+    (0..count).map(join).collect()
 }

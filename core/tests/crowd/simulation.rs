@@ -1,7 +1,7 @@
 //! Seeded crowds under small memory budgets. The oracle counts the bytes that went into the node
 //! and came out of it, and does not use the node's own accounts.
 
-use super::server::{LONGEST, Server, reply};
+use super::server::{LONGEST, Server, reply, start, with_budget};
 use chatroom_core::{Config, Node};
 use chatroom_machine::{Conn, Disconnect, Duration, Machine, pieces};
 use std::ops::Range;
@@ -71,19 +71,19 @@ impl Client {
             self.sent = end;
             if end == self.requests.len() && self.habit == Habit::HalfCloses {
                 let _ = server
-                    .node
+                    .server
                     .handle_disconnected(server.now, conn, Disconnect::Finished);
                 server.drain();
             }
         }
         if self.habit != Habit::NeverReads {
-            self.read += &server.read(conn, random.pick(1..8192));
+            self.read += &String::from_utf8(server.take(conn, random.pick(1..8192))).unwrap();
         }
     }
 
     /// Returns how many bytes the server must be holding for this client.
     fn held(&self, server: &Server) -> usize {
-        let node = &server.node;
+        let node = &server.server;
         let is_refused = node.pending(self.conn, 0).ends_with(b"try again later\n")
             || self
                 .read
@@ -126,7 +126,7 @@ fn run(seed: u64, start: impl Fn(usize) -> Server) -> Result<u64, String> {
     let mut clients: Vec<_> = (0..count)
         .map(|_| {
             Client::new(
-                server.connect(),
+                server.client(),
                 habits[random.pick(0..habits.len())],
                 random,
             )
@@ -151,27 +151,26 @@ fn run(seed: u64, start: impl Fn(usize) -> Server) -> Result<u64, String> {
             return Err(format!("wrong replies for {:?}", client.conn));
         }
         let _ = server
-            .node
+            .server
             .handle_disconnected(server.now, client.conn, Disconnect::Broken);
         server.drain();
     }
-    let usage = server.node.client_usage();
+    let usage = server.server.client_usage();
     assert_eq!((usage.memory, usage.slots), (0, 0), "seed {seed}");
-    assert!(server.node.protocol().received.is_empty(), "seed {seed}");
-    Ok(server.node.counters().shed)
+    assert!(server.server.protocol().received.is_empty(), "seed {seed}");
+    Ok(server.server.counters().shed)
 }
 
 #[test]
 fn crowds_stay_within_the_budget() {
-    let run =
-        |seed| run(seed, Server::with_budget).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
+    let run = |seed| run(seed, with_budget).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
     assert!((0..100).map(run).sum::<u64>() > 0, "no budget was reached");
 }
 
 #[test]
 fn server_that_ignores_the_budget_is_caught() {
     let start = |_| {
-        Server::start(
+        start(
             Node::new(Config::new(0, 1))
                 .unwrap()
                 .without_client_budget(),

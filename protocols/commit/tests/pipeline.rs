@@ -27,8 +27,7 @@ fn songs(grid: &SteppedGrid, at: usize) -> Vec<(&str, &str)> {
 
 /// Counts the records that a server stored for transactions.
 fn recorded(grid: &SteppedGrid, at: usize) -> usize {
-    let events = grid.events(at).iter();
-    events
+    grid.events(at)
         .filter(|event| matches!(event, CommitEvent::Recorded { .. }))
         .count()
 }
@@ -40,7 +39,7 @@ const FOUR: &str = "add a 1\nadd b 2\nadd c 3\nadd d 4";
 fn concurrent_requests_share_a_round() {
     let (mut grid, clients) = started(None);
     assert_eq!(grid.request(clients[0], "add a 0"), "ack commit\n");
-    let syncs = grid.syncs(1);
+    let syncs = grid.disk(1).syncs;
     assert_eq!(grid.request(clients[0], FOUR), "ack commit\n".repeat(4));
     let all = [("a", "1"), ("b", "2"), ("c", "3"), ("d", "4")];
     for at in 0..3 {
@@ -50,7 +49,7 @@ fn concurrent_requests_share_a_round() {
     }
     // One for each round. The commit of the first shares that of the second, whose commit is stored
     // after a while.
-    assert_eq!(grid.syncs(1) - syncs, 3);
+    assert_eq!(grid.disk(1).syncs - syncs, 3);
 }
 
 /// Runs until a server has recorded `count` YES votes or pre-commits.

@@ -49,7 +49,7 @@ impl Master {
             self.receive();
             if has_happened(self) {
                 return Ok(());
-            } else if !self.grid.advance(end) {
+            } else if !self.grid.step() && !self.grid.time_out(end) {
                 return Err(format!("waited in vain for {what}"));
             }
         }

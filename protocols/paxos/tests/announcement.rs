@@ -1,38 +1,26 @@
 //! When the leader of a store announces its decisions, to a peer that the test plays.
 
-use crate::disk::Disk;
-use chatroom_core::{Config, LINKS, MASTERS, Node};
-use chatroom_machine::{Conn, Duration, Incoming, Instant, Machine, gather};
+use chatroom_core::{Config, LINKS, Node};
+use chatroom_machine::{Conn, Duration};
 use chatroom_paxos::{InitialQuorum, KeyValue, LOG, Options, Paxos};
+use chatroom_test_drivers::Solo;
 
 const HOLD: u64 = 4_000;
 const MAX_HELD: usize = 16;
 
 struct Leader {
-    server: Node<Paxos<KeyValue>>,
+    solo: Solo<Node<Paxos<KeyValue>>>,
     link: Conn,
     client: Conn,
-    now: Instant,
 }
 
 impl Leader {
     fn new() -> Self {
         let mut config = Config::<Options>::new(0, 3);
         config.protocol.initial_quorum = InitialQuorum::Majority;
-        let mut server = Node::new(config).expect("the defaults");
-        let now = Instant::ZERO;
-        Disk::default().recover(&mut server);
-        server.handle_start(now);
-        let [link, client] = [LINKS, MASTERS].map(|listener| {
-            let conn = server.handle_accepted(now, listener, Incoming::default());
-            conn.expect("there is room")
-        });
-        let mut leader = Self {
-            server,
-            link,
-            client,
-            now,
-        };
+        let mut solo = Solo::started(Node::new(config).expect("the defaults"));
+        let (link, client) = (solo.accept(LINKS), solo.client());
+        let mut leader = Self { solo, link, client };
         leader.send(link, "ping 1\nkv 1 status - 1 0 0\n");
         leader.send(link, "kv 1 yes 1\n");
         leader.send(link, "kv 1 p1b 1.0\n");
@@ -42,24 +30,16 @@ impl Leader {
     }
 
     fn send(&mut self, conn: Conn, lines: &str) -> Vec<String> {
-        let handled = self.server.handle_bytes(self.now, conn, lines.as_bytes());
-        handled.expect("it is open");
+        self.solo.send(conn, lines);
         self.settle()
     }
 
     /// Stores everything, lets the peer accept it, and returns the proposals and announcements that
     /// it got.
     fn settle(&mut self) -> Vec<String> {
-        while self.server.poll().is_some() {}
-        let count = (0..).take_while(|at| self.server.unsaved(LOG, *at).is_some());
-        let stored = self.server.handle_stored(self.now, LOG, count.count());
-        stored.expect("they were unsaved");
-        while self.server.poll().is_some() {}
-        let sent = gather(&self.server, self.link, usize::MAX).into_owned();
-        let taken = self.server.handle_sent(self.now, self.link, sent.len());
-        taken.expect("it was pending");
+        self.solo.sync(LOG);
         let mut got = Vec::new();
-        for line in String::from_utf8(sent).expect("lines are text").lines() {
+        for line in self.solo.read(self.link).lines() {
             let words: Vec<_> = line.split(' ').collect();
             if let ["kv", _, word @ ("p2a" | "decide"), ballot, slot, ..] = *words {
                 got.push(word.to_owned());
@@ -76,8 +56,8 @@ impl Leader {
     }
 
     fn wait(&mut self, micros: u64) -> Vec<String> {
-        self.now = self.now + Duration::from_micros(micros);
-        self.server.handle_timeout(self.now);
+        self.solo.now = self.solo.now + Duration::from_micros(micros);
+        self.solo.tick();
         self.settle()
     }
 }

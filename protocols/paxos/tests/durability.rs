@@ -1,18 +1,17 @@
 //! Messages that a server may send only after a sync, checked line by line by a test that plays its
 //! peer. Servers with an injected bug that send them too early must fail.
 
-use crate::disk::Disk;
-use chatroom_core::{Config, LINKS, MASTERS, Node};
-use chatroom_machine::{Action, Conn, Incoming, Instant, Machine};
+use chatroom_core::{Config, LINKS, Node};
+use chatroom_machine::{Conn, Instant};
 use chatroom_paxos::{
     Broken, ChatRoom, Defect, InitialQuorum, LOG, Options, PEER_TEXT, Paxos, SNAPSHOT,
 };
+use chatroom_test_drivers::{Disk, Solo};
 
 /// Server 0 of three, with its link to server 1.
 struct LinkedServer {
-    server: Node<Paxos<ChatRoom, Broken>>,
+    solo: Solo<Node<Paxos<ChatRoom, Broken>>>,
     link: Conn,
-    disk: Disk,
 }
 
 impl LinkedServer {
@@ -31,46 +30,27 @@ impl LinkedServer {
         config.protocol.rules = Broken(bug);
         config.protocol.snapshot = 200;
         config.protocol.initial_quorum = InitialQuorum::Majority;
-        let mut server = Node::new(config).expect("the defaults");
-        disk.recover(&mut server);
-        server.handle_start(Instant::ZERO);
-        let link = server.handle_accepted(Instant::ZERO, LINKS, Incoming::default());
-        let link = link.expect("there is room");
-        let mut linked = Self { server, link, disk };
+        let mut solo = Solo::recovered(Node::new(config).expect("the defaults"), disk);
+        let link = solo.accept(LINKS);
+        let mut linked = Self { solo, link };
         linked.receive("ping 1\npaxos 1 status - 1 0 0\n");
         linked
     }
 
     /// Sends lines from server 1, and returns the response of server 0.
     fn receive(&mut self, lines: &str) -> String {
-        let handled = self
-            .server
-            .handle_bytes(Instant::ZERO, self.link, lines.as_bytes());
-        handled.expect("it is open");
+        self.solo.send(self.link, lines);
         self.output()
     }
 
     fn sync(&mut self) -> String {
-        for volume in [LOG, SNAPSHOT] {
-            self.disk.sync(&mut self.server, volume);
-        }
+        self.solo.sync(LOG);
+        self.solo.sync(SNAPSHOT);
         self.output()
     }
 
     fn output(&mut self) -> String {
-        while let Some(action) = self.server.poll() {
-            if let Action::Discard { through, .. } = action {
-                self.disk.discard(through);
-            }
-        }
-        let mut output = Vec::new();
-        while let chunk @ [_, ..] = self.server.pending(self.link, 0) {
-            output.extend_from_slice(chunk);
-            let count = chunk.len();
-            let sent = self.server.handle_sent(Instant::ZERO, self.link, count);
-            sent.expect("it was pending");
-        }
-        String::from_utf8(output).expect("lines are text")
+        self.solo.read(self.link)
     }
 }
 
@@ -78,15 +58,8 @@ impl LinkedServer {
 /// Returns what server 1 received, and whether server 0 ended.
 fn crash(command: &str) -> (String, bool) {
     let mut server = LinkedServer::new(None);
-    let client = server
-        .server
-        .handle_accepted(Instant::ZERO, MASTERS, Incoming::default())
-        .expect("there is room");
-    let lines = format!("{command}\nmsg 7 a\n");
-    let handled = server
-        .server
-        .handle_bytes(Instant::ZERO, client, lines.as_bytes());
-    handled.expect("it is open");
+    let client = server.solo.client();
+    server.solo.send(client, &format!("{command}\nmsg 7 a\n"));
     let mut output = server.output() + &server.sync();
     for answer in [
         "yes 1",
@@ -95,18 +68,13 @@ fn crash(command: &str) -> (String, bool) {
         "p1a 7.1 0",
         "p2a 7.1 0 3 1 1 1 0 7 a",
     ] {
-        let line = format!("paxos 1 {answer}\n");
-        let handled = server
-            .server
-            .handle_bytes(Instant::ZERO, server.link, line.as_bytes());
-        if handled.is_err() {
+        if !server.solo.open.contains(&server.link) || server.solo.halt.is_some() {
             return (output, true);
         }
-        output += &server.output();
+        output += &server.receive(&format!("paxos 1 {answer}\n"));
         output += &server.sync();
         // It ends once its client has read everything too.
-        let count = server.server.pending(client, 0).len();
-        let _ = server.server.handle_sent(Instant::ZERO, client, count);
+        server.solo.read(client);
     }
     (output, false)
 }
@@ -207,7 +175,7 @@ fn promises_survive_a_restart() {
             (None, "nack 5.2\n"),
             (Some(Defect::PromiseForgotten), "p1b 4.1\n"),
         ] {
-            let mut server = LinkedServer::recovered(bug, Disk::of(records));
+            let mut server = LinkedServer::recovered(bug, Disk::of(LOG, records));
             let output = server.receive("paxos 1 p1a 4.1 0\n") + &server.sync();
             assert!(output.contains(word), "{output}");
         }
@@ -221,7 +189,7 @@ fn decisions_far_beyond_a_gap_are_recovered() {
     let records = ["a 0 1.1 -".to_owned()].into_iter().chain(learned);
     let records: Vec<_> = records.chain(["d 5000".to_owned()]).collect();
     let records: Vec<_> = records.iter().map(String::as_str).collect();
-    let mut server = LinkedServer::recovered(None, Disk::of(&records));
+    let mut server = LinkedServer::recovered(None, Disk::of(LOG, &records));
     let output = server.receive("paxos 1 learn 4999\n");
     assert!(output.contains("chosen 4999 -\n"), "{output}");
 }
@@ -230,7 +198,7 @@ fn decisions_far_beyond_a_gap_are_recovered() {
 fn promise_reports_accepted_and_decided_values() {
     let records = ["a 0 1.2 3 1 1 1 0 7 a", "d 1", "a 1 1.2 3 1 1 2 1 8 b"];
     for (bug, told) in [(None, true), (Some(Defect::AcceptedHidden), false)] {
-        let mut server = LinkedServer::recovered(bug, Disk::of(&records));
+        let mut server = LinkedServer::recovered(bug, Disk::of(LOG, &records));
         let output = server.receive("paxos 1 p1a 5.1 0\n") + &server.sync();
         assert!(output.contains("chosen 0 3 1 1 1 0 7 a\n"), "{output}");
         assert_eq!(
@@ -295,24 +263,16 @@ fn many_waiting_commands_are_repeated_less_often() {
         let mut server = LinkedServer::new(None);
         server.sync();
         server.receive("paxos 1 status 5.1 1 1 0\n");
-        let client = server
-            .server
-            .handle_accepted(Instant::ZERO, MASTERS, Incoming::default());
-        let client = client.expect("there is room");
+        let client = server.solo.client();
         let word = "x".repeat(1_000);
         let lines = (0..commands).map(|id| format!("msg {id} {word}\n"));
-        let lines: String = lines.collect();
-        let handled = server
-            .server
-            .handle_bytes(Instant::ZERO, client, lines.as_bytes());
-        handled.expect("it is open");
+        server.solo.send(client, &lines.collect::<String>());
         assert!(server.output().contains(" request "), "the first time");
         let mut repeated = 0;
         for tick in 1..=16 {
-            let now = Instant::from_micros(tick * 100_000);
-            let handled = server.server.handle_bytes(now, server.link, b"ping 1\n");
-            handled.expect("it is open");
-            server.server.handle_timeout(now);
+            server.solo.now = Instant::from_micros(tick * 100_000);
+            server.solo.send(server.link, "ping 1\n");
+            server.solo.tick();
             repeated += usize::from(server.output().contains(" request "));
         }
         assert_eq!(repeated, repetitions, "{commands}");
@@ -327,7 +287,7 @@ fn snapshots(server: &mut LinkedServer) {
         server.receive(&format!("paxos 1 chosen {slot} {value}\n"));
         server.sync();
     }
-    let report = server.server.protocol().report();
+    let report = server.solo.server.protocol().report();
     assert!(report.first > 0 && report.decided == 40, "{report}");
 }
 
@@ -341,7 +301,7 @@ fn promises_survive_a_snapshot() {
         server.receive("paxos 1 p1a 5.2 0\n");
         server.sync();
         snapshots(&mut server);
-        let mut server = LinkedServer::recovered(None, server.disk);
+        let mut server = LinkedServer::recovered(None, server.solo.disk);
         let output = server.receive("paxos 1 p1a 4.1 40\n") + &server.sync();
         assert!(output.contains(word), "{output}");
     }
@@ -354,7 +314,7 @@ fn accepted_values_survive_a_snapshot() {
         server.receive("paxos 1 p2a 5.1 40 3 1 1 99 0 7 a\n");
         server.sync();
         snapshots(&mut server);
-        let mut server = LinkedServer::recovered(None, server.disk);
+        let mut server = LinkedServer::recovered(None, server.solo.disk);
         let output = server.receive("paxos 1 p1a 6.1 40\n") + &server.sync();
         let told = output.contains("pvalue 6.1 40 5.1 3 1 1 99 0 7 a\n");
         assert_eq!(told, survives, "{output}");
@@ -404,7 +364,7 @@ fn snapshot_for_one_peer_leaves_slots_for_others() {
                 let output = server.receive("paxos 1 learn 0\n");
                 assert!(output.contains("piece "), "{output}");
             }
-            let report = server.server.protocol().report();
+            let report = server.solo.server.protocol().report();
             let kept = report.decided - report.first;
             assert!(report.first == 0 || kept > 10, "{asked}: {report}");
         }
@@ -455,7 +415,7 @@ fn impossible_messages_do_not_end_a_server() {
     let command = format!("7 {}", "x".repeat(PEER_TEXT - 40));
     let length = command.len();
     server.receive(&format!("paxos 1 p2a 1.1 0 {length} 1 1 1 0 {command}\n"));
-    assert_eq!(server.server.alive(), [0]);
+    assert_eq!(server.solo.server.alive(), [0]);
 }
 
 #[test]
@@ -469,7 +429,8 @@ fn maximum_numbers_do_not_overflow() {
         server.sync();
         server.receive(&lines);
         server.sync();
-        server.server.handle_timeout(Instant::from_micros(600_000));
+        server.solo.now = Instant::from_micros(600_000);
+        server.solo.tick();
         assert!(server.output().contains("paxos 0 "), "it goes on");
     }
 }

@@ -1,22 +1,21 @@
 //! Membership, line by line: a server that lost its disk has no vote, and a change is in force one
 //! window later, once a majority of the new members has promised.
 
-use crate::disk::Disk;
-use chatroom_core::{Config, LINKS, MASTERS, Node};
-use chatroom_machine::{Action, Conn, Duration, Incoming, Instant, Machine};
+use chatroom_core::{Config, LINKS, Node};
+use chatroom_machine::{Conn, Duration};
 use chatroom_paxos::{
     Broken, ChatRoom, Defect, InitialQuorum, LOG, NodeEvent, Options, Paxos, PaxosEvent, SNAPSHOT,
 };
+use chatroom_test_drivers::{Disk, Solo};
 
 /// The distance in slots between a change and the first slot where it is in force.
 const WINDOW: u64 = 32;
 
 /// Server 0 of three, with a client, and its link to server 1, whose disk is 7.
 struct Server {
-    node: Node<Paxos<ChatRoom, Broken>>,
+    solo: Solo<Node<Paxos<ChatRoom, Broken>>>,
     link: Conn,
     client: Conn,
-    disk: Disk,
 }
 
 impl Server {
@@ -25,64 +24,28 @@ impl Server {
         config.protocol.rules = Broken(bug);
         config.protocol.members = members.to_vec();
         config.protocol.initial_quorum = InitialQuorum::Majority;
-        let mut node = Node::new(config).expect("valid");
-        let disk = Disk::of(records);
-        let now = Instant::ZERO;
-        disk.recover(&mut node);
-        node.handle_start(now);
-        let mut accept = |listener| {
-            let conn = node.handle_accepted(now, listener, Incoming::default());
-            conn.expect("there is room")
-        };
-        let link = accept(LINKS);
-        let client = accept(MASTERS);
-        let mut server = Self {
-            node,
-            link,
-            client,
-            disk,
-        };
+        let node = Node::new(config).expect("valid");
+        let mut solo = Solo::recovered(node, Disk::of(LOG, records));
+        let (link, client) = (solo.accept(LINKS), solo.client());
+        let mut server = Self { solo, link, client };
         server.receive("ping 1\n");
         server
     }
 
     /// Sends lines from server 1 and stores all records. Returns the response to server 1.
     fn receive(&mut self, lines: &str) -> String {
-        let now = Instant::ZERO;
-        let link = self.link;
-        let handled = self.node.handle_bytes(now, link, lines.as_bytes());
-        handled.expect("it is open");
-        let mut output = self.output(link);
-        for _ in 0..4 {
-            for volume in [LOG, SNAPSHOT] {
-                self.disk.sync(&mut self.node, volume);
-            }
-            output += &self.output(link);
+        self.solo.send(self.link, lines);
+        for volume in [LOG, SNAPSHOT].repeat(4) {
+            self.solo.sync(volume);
         }
-        output
+        assert_eq!(self.solo.halt, None);
+        self.solo.read(self.link)
     }
 
     /// Sends a line from the client, and returns the reply.
     fn command(&mut self, line: &str) -> String {
-        let now = Instant::ZERO;
-        let client = self.client;
-        let handled = self.node.handle_bytes(now, client, line.as_bytes());
-        handled.expect("it is open");
-        self.output(client)
-    }
-
-    fn output(&mut self, to: Conn) -> String {
-        while let Some(action) = self.node.poll() {
-            assert!(!matches!(action, Action::Halt(_)), "it ends");
-        }
-        let mut output = Vec::new();
-        while let chunk @ [_, ..] = self.node.pending(to, 0) {
-            output.extend_from_slice(chunk);
-            let count = chunk.len();
-            let sent = self.node.handle_sent(Instant::ZERO, to, count);
-            sent.expect("it was pending");
-        }
-        String::from_utf8(output).expect("lines are text")
+        self.solo.send(self.client, line);
+        self.solo.read(self.client)
     }
 }
 
@@ -101,21 +64,15 @@ fn loss_of_most_votes_is_reported_once() {
         let mut server = Server::new(None, &[], &records);
         let status = format!("paxos 1 status - 0 0 {WINDOW}\n");
         server.receive(&format!("paxos 1 disk {disk}\n{status}"));
-        let mut now = Instant::ZERO;
-        let mut reported = Vec::new();
         for _ in 0..60 {
-            now = now + Duration::from_millis(100);
-            let handled = server
-                .node
-                .handle_bytes(now, server.link, status.as_bytes());
-            handled.expect("it is open");
-            server.node.handle_timeout(now);
-            while let Some(action) = server.node.poll() {
-                if let Action::Event(NodeEvent::Protocol(event)) = action
-                    && let PaxosEvent::VotesLost { servers, .. } = event
-                {
-                    reported.push(servers);
-                }
+            server.solo.now = server.solo.now + Duration::from_millis(100);
+            server.solo.send(server.link, &status);
+            server.solo.tick();
+        }
+        let mut reported = Vec::new();
+        for event in server.solo.events {
+            if let NodeEvent::Protocol(PaxosEvent::VotesLost { servers, .. }) = event {
+                reported.push(servers);
             }
         }
         assert_eq!(
@@ -141,7 +98,7 @@ fn server_with_a_lost_disk_has_no_vote() {
         ));
         server.receive("paxos 1 yes 1\n");
         server.receive("paxos 1 p1b 1.0\n");
-        let report = server.node.protocol().report();
+        let report = server.solo.server.protocol().report();
         assert_eq!(report.role == "leader", leads, "disk {disk}, {bug:?}");
         assert_eq!(report.quorum, leads);
     }
@@ -158,12 +115,12 @@ fn a_server_is_ready_once_it_votes_and_has_caught_up() {
     let new = with_disk("i 6");
     let lacks = |members: &[u32], records: &[&str], frontier: u64| {
         let mut server = Server::new(None, members, records);
-        let alone = server.node.unready().unwrap_or_default();
+        let alone = server.solo.server.unready().unwrap_or_default();
         assert!(alone.starts_with("no "), "no leader is known yet: {alone}");
         server.receive(&format!(
             "paxos 1 disk 7\npaxos 1 status 1.1 1 1 {frontier}\n"
         ));
-        server.node.unready()
+        server.solo.server.unready()
     };
     assert_eq!(lacks(&[], &own, WINDOW), None);
     assert_eq!(lacks(&[], &own, 2 * WINDOW), None);
@@ -185,7 +142,7 @@ fn a_server_is_ready_once_it_votes_and_has_caught_up() {
 fn add_member(bug: Option<Defect>) -> (Server, String) {
     let mut server = Server::new(bug, &[0], &[]);
     server.receive("paxos 1 disk 7\npaxos 1 status - 0 0 0\n");
-    assert_eq!(server.node.protocol().report().role, "leader");
+    assert_eq!(server.solo.server.protocol().report().role, "leader");
     // The first change registered the server's disk.
     let after = match bug {
         Some(Defect::ChangedAtOnce) => 1,
@@ -201,7 +158,7 @@ fn new_members_promise_before_proposals() {
         let (mut server, output) = add_member(bug);
         // The change is in the first slot after the window in which the first disk was registered.
         let since = 2 * WINDOW;
-        let report = server.node.protocol().report();
+        let report = server.solo.server.protocol().report();
         assert_eq!(
             (report.decided, report.members),
             (since, vec![0, 1]),
@@ -232,7 +189,7 @@ fn new_members_promise_before_proposals() {
 fn change_takes_effect_after_the_window() {
     for (bug, later) in [(None, true), (Some(Defect::ChangedAtOnce), false)] {
         let (server, output) = add_member(bug);
-        let report = server.node.protocol().report();
+        let report = server.solo.server.protocol().report();
         // Server 1 has accepted nothing, so no slot on which it votes is decided.
         let slot = if later { 2 * WINDOW } else { 2 };
         assert_eq!(report.decided, slot, "{output}");

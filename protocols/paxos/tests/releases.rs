@@ -1,33 +1,32 @@
 //! What a later release adds: this one skips messages and fields that it does not know, and refuses
 //! records that it can't read, with the release that is needed.
 
-use crate::disk::Disk;
 use chatroom_core::{Config, LINKS, MASTERS, Node};
-use chatroom_machine::{Action, Halt, Incoming, Instant, Machine};
+use chatroom_machine::{Action, Halt, Instant, Machine};
 use chatroom_paxos::{KeyValue, LOG, Options, Paxos};
+use chatroom_test_drivers::{Disk, Solo};
 
 type Server = Node<Paxos<KeyValue>>;
 
-fn server(servers: u32, disk: &Disk) -> Server {
+fn node(servers: u32) -> Server {
     let mut config = Config::<Options>::new(0, servers);
     config.incarnation = 9;
-    let mut server = Server::new(config).expect("the defaults");
-    disk.recover(&mut server);
+    Server::new(config).expect("the defaults")
+}
+
+fn server(servers: u32, disk: &Disk) -> Server {
+    let mut server = node(servers);
+    disk.recover(&mut server, Instant::ZERO);
     server
 }
 
 /// Returns whether a server keeps its link with a peer that announces this version and sends this.
 fn keeps_link(version: u32, message: &str) -> bool {
-    let mut server = server(3, &Disk::default());
-    let now = Instant::ZERO;
-    server.handle_start(now);
-    let link = server.handle_accepted(now, LINKS, Incoming::default());
-    let link = link.expect("there is room");
+    let mut solo = Solo::started(node(3));
+    let link = solo.accept(LINKS);
     let lines = format!("ping 1\nhello kv 1 3 5 messages={version}\nkv 1 {message}\nping 1\n");
-    server
-        .handle_bytes(now, link, lines.as_bytes())
-        .expect("it is open");
-    !core::iter::from_fn(|| server.poll()).any(|action| action == Action::Close(link))
+    solo.send(link, &lines);
+    solo.open.contains(&link)
 }
 
 #[test]
@@ -45,15 +44,11 @@ fn additions_of_a_newer_peer_are_skipped() {
 /// Returns what a server sends to the leader, server 1, for a client that puts these bytes, if its
 /// peers announce these versions.
 fn request(versions: [u32; 2], value: &[u8]) -> Vec<u8> {
-    let now = Instant::ZERO;
-    let mut disk = Disk::default();
-    let mut server = server(3, &disk);
-    server.handle_start(now);
-    disk.sync(&mut server, LOG);
+    let mut solo = Solo::started(node(3));
+    solo.sync(LOG);
     let mut accept = |listener, bytes: &[u8]| {
-        let conn = server.handle_accepted(now, listener, Incoming::default());
-        let conn = conn.expect("there is room");
-        server.handle_bytes(now, conn, bytes).expect("it is open");
+        let conn = solo.accept(listener);
+        solo.bytes(conn, bytes);
         conn
     };
     let links = [1, 2].map(|peer| {
@@ -68,11 +63,7 @@ fn request(versions: [u32; 2], value: &[u8]) -> Vec<u8> {
         MASTERS,
         &[format!("{}-", command.len()).as_bytes(), &command].concat(),
     );
-    while server.poll().is_some() {}
-    let mut sent = Vec::new();
-    while let chunk @ [_, ..] = server.pending(links[0], sent.len()) {
-        sent.extend_from_slice(chunk);
-    }
+    let mut sent = solo.take(links[0], usize::MAX);
     let at = sent.windows(8).position(|window| window == b"request ");
     sent.split_off(at.expect("it knows the leader"))
 }
@@ -99,7 +90,7 @@ fn earlier_releases_receive_text() {
 
 /// Returns why a server of this grid refuses these records.
 fn refusal(servers: u32, records: &[&str]) -> Option<String> {
-    let server = server(servers, &Disk::of(records));
+    let server = server(servers, &Disk::of(LOG, records));
     server.refusal().map(str::to_owned)
 }
 
@@ -122,7 +113,7 @@ fn records_of_a_later_release_name_it() {
 
 #[test]
 fn a_server_that_refuses_never_starts() {
-    let mut server = server(3, &Disk::of(&["x"]));
+    let mut server = server(3, &Disk::of(LOG, &["x"]));
     server.handle_start(Instant::ZERO);
     assert_eq!(server.poll(), Some(Action::Halt(Halt::Crash)));
     assert_eq!(server.poll(), None);

@@ -1,16 +1,14 @@
 //! What a server adds to the key-value store: the time of leases and of clients that watch,
 //! backups, and commands that earlier releases don't know.
 
-use crate::disk::Disk;
 use chatroom_core::{Config, LINKS, MASTERS, Node};
-use chatroom_machine::{Conn, Duration, Incoming, Instant, ListenerId, Machine};
+use chatroom_machine::{Checks, Conn, Duration, Machine};
 use chatroom_paxos::{KeyValue, LOG, Options, OrderedChat, Paxos, SNAPSHOT, StateMachine};
+use chatroom_test_drivers::{Disk, Solo};
 
 /// Server 0, on a disk that stores at once.
 struct Server<S: StateMachine = KeyValue> {
-    node: Node<Paxos<S>>,
-    disk: Disk,
-    now: Instant,
+    solo: Solo<Node<Paxos<S>>>,
 }
 
 impl Server {
@@ -25,62 +23,41 @@ impl Server {
 
 impl<S: StateMachine> Server<S> {
     fn start(config: Config<Options>, disk: Disk) -> Self {
-        let mut node = Node::new(config).expect("it is valid");
-        let now = Instant::ZERO;
-        disk.recover(&mut node);
-        node.handle_start(now);
-        Self { node, disk, now }
-    }
-
-    fn accept(&mut self, listener: ListenerId) -> Conn {
-        let conn = self
-            .node
-            .handle_accepted(self.now, listener, Incoming::default());
-        conn.expect("there is room")
+        let node = Node::new(config).expect("it is valid");
+        let solo = Solo::idle(node, Checks::quick()).boot(disk);
+        Self { solo }
     }
 
     fn client(&mut self) -> Conn {
-        let client = self.accept(MASTERS);
+        let client = self.solo.accept(MASTERS);
         assert_eq!(self.ask(client, "codes"), "codes");
         client
     }
 
     fn settle(&mut self) {
         for volume in [LOG, SNAPSHOT].repeat(6) {
-            self.disk.sync(&mut self.node, volume);
-            while self.node.poll().is_some() {}
+            self.solo.sync(volume);
         }
     }
 
     /// Lets time pass, and calls the server only when it asks for that.
     fn wait(&mut self, millis: u64) {
-        let end = self.now + Duration::from_millis(millis);
-        while let Some(timeout) = self.node.poll_timeout().filter(|timeout| timeout.at <= end) {
-            self.now = self.now.max(timeout.at);
-            self.node.handle_timeout(self.now);
+        let end = self.solo.now + Duration::from_millis(millis);
+        while let Some(due) = self.solo.server.poll_timeout().filter(|due| due.at <= end) {
+            self.solo.advance_to(due.at.max(self.solo.now));
             self.settle();
         }
-        self.now = end;
+        self.solo.now = end;
     }
 
     fn read(&mut self, conn: Conn) -> String {
-        let mut all = Vec::new();
-        while let chunk @ [_, ..] = self.node.pending(conn, 0) {
-            let count = chunk.len();
-            all.extend_from_slice(chunk);
-            self.node
-                .handle_sent(self.now, conn, count)
-                .expect("it was pending");
-        }
-        all.pop();
-        String::from_utf8(all).expect("lines are text")
+        let mut lines = self.solo.read(conn);
+        lines.pop();
+        lines
     }
 
     fn ask(&mut self, conn: Conn, line: &str) -> String {
-        let line = format!("{line}\n");
-        self.node
-            .handle_bytes(self.now, conn, line.as_bytes())
-            .expect("it is open");
+        self.solo.send(conn, &format!("{line}\n"));
         self.settle();
         self.read(conn)
     }
@@ -110,7 +87,7 @@ fn lease_lasts_its_time_from_the_last_renewal_and_from_a_restart() {
     server.wait(999);
     assert_eq!(server.ask(client, "renew 1"), "ok");
     server.wait(999);
-    let restarted = Server::single(server.disk.clone());
+    let restarted = Server::single(server.solo.disk.clone());
     for (mut server, left) in [(server, 1), (restarted, 1_000)] {
         let client = server.client();
         server.wait(left);
@@ -186,7 +163,7 @@ fn survivor_gives_what_it_accepted_up_to_the_first_hole() {
         format!("a 1 1.1 {}", put(2)),
         format!("a 3 1.1 {}", put(4)),
     ];
-    let disk = Disk::of(&records.each_ref().map(String::as_str));
+    let disk = Disk::of(LOG, &records.each_ref().map(String::as_str));
     let mut server = Server::new(Config::new(0, 3), disk);
     let client = server.client();
     assert_eq!(server.ask(client, "backup"), "");
@@ -199,7 +176,7 @@ fn survivor_gives_what_it_accepted_up_to_the_first_hole() {
     let begun = server.ask(client, "backup alone");
     assert_eq!(begun, "backup commands=2 undecided=1 skipped=1");
     assert_eq!(server.backup(client, |_| {}).get(b"k"), Some(&b"2"[..]));
-    let own = server.node.protocol().machine().get(b"k");
+    let own = server.solo.server.protocol().machine().get(b"k");
     assert_eq!(own, Some(&b"1"[..]), "its own state has only decisions");
 }
 
@@ -217,7 +194,7 @@ fn new_commands_wait_until_all_members_know_them() {
         config.protocol.members = members.to_vec();
         let mut server = Server::new(config, Disk::default());
         for (peer, version) in (1..).zip(versions) {
-            let link = server.accept(LINKS);
+            let link = server.solo.accept(LINKS);
             server.ask(
                 link,
                 &format!(
@@ -243,12 +220,9 @@ fn beside_learner(incarnation: u64, version: u32, disk: Disk) -> (Server, Conn) 
     config.incarnation = incarnation;
     config.protocol.members = vec![0];
     let mut server = Server::new(config, disk);
-    let link = server.accept(LINKS);
+    let link = server.solo.accept(LINKS);
     let hello = format!("ping 1\nhello kv 1 2 5 messages={version}\nkv 1 status - 0 0 0\n");
-    server
-        .node
-        .handle_bytes(server.now, link, hello.as_bytes())
-        .expect("it is open");
+    server.solo.bytes(link, hello.as_bytes());
     let client = server.client();
     (server, client)
 }
@@ -257,7 +231,10 @@ fn beside_learner(incarnation: u64, version: u32, disk: Disk) -> (Server, Conn) 
 fn lease_survives_a_restart_but_not_a_new_history() {
     let (mut server, client) = beside_learner(9, 4, Disk::default());
     let lease = server.ask(client, "lease 1000");
-    for (disk, expected) in [(server.disk, "ok"), (Disk::default(), "error expired ")] {
+    for (disk, expected) in [
+        (server.solo.disk, "ok"),
+        (Disk::default(), "error expired "),
+    ] {
         let (mut server, client) = beside_learner(10, 4, disk);
         assert_ne!(server.ask(client, "lease 1000"), lease);
         let reply = server.ask(client, &lease.replace("lease", "renew"));
@@ -269,7 +246,7 @@ fn lease_survives_a_restart_but_not_a_new_history() {
 fn log_begun_beside_an_earlier_release_keeps_its_ids() {
     let (mut server, client) = beside_learner(9, 2, Disk::default());
     assert_eq!(server.ask(client, "lease 1000"), "lease 1");
-    let (mut server, client) = beside_learner(10, 4, server.disk);
+    let (mut server, client) = beside_learner(10, 4, server.solo.disk);
     assert_eq!(server.ask(client, "lease 1000"), "lease 2");
 }
 
@@ -284,12 +261,12 @@ fn old_log_switches_its_rules_when_a_client_needs_it_and_all_servers_can() {
             "{reply}"
         );
     }
-    let (mut server, client) = beside_learner(10, 4, server.disk);
+    let (mut server, client) = beside_learner(10, 4, server.solo.disk);
     assert_eq!(server.ask(client, "put b 1"), "ok");
-    assert_eq!(server.node.protocol().machine().rules_version(), 0);
+    assert_eq!(server.solo.server.protocol().machine().rules_version(), 0);
     assert_eq!(server.ask(client, "stat a"), "stat 1 %ff");
     assert_eq!(server.ask(client, "put b 2"), "ok");
-    let (mut server, client) = beside_learner(11, 4, server.disk);
+    let (mut server, client) = beside_learner(11, 4, server.solo.disk);
     assert_eq!(server.ask(client, "stat b"), "stat 2 2");
 }
 
@@ -308,14 +285,11 @@ fn full_chat_says_so_and_goes_on_after_a_trim() {
         refusal.is_some_and(|reply| reply.starts_with("error full ") && reply.contains("trim"))
     );
     assert!(server.ask(client, "status").contains(" quota=full"));
-    assert_eq!(server.node.warnings().len(), 1);
-    server
-        .node
-        .handle_bytes(server.now, slow, b"get\n")
-        .expect("it is open");
+    assert_eq!(server.solo.server.warnings().len(), 1);
+    server.solo.bytes(slow, b"get\n");
     assert_eq!(server.ask(client, "broadcast a\ntrim 1KiB"), "ok");
     assert!(
-        server.node.pending(slow, 0).is_empty(),
+        server.solo.server.pending(slow, 0).is_empty(),
         "its reply is gone, so it is closed"
     );
     assert_eq!(server.ask(client, "broadcast b\nget"), "messages a,b");

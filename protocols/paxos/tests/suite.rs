@@ -2,7 +2,6 @@
 //! clients that send frames.
 
 mod announcement;
-mod disk;
 mod durability;
 mod frames;
 mod full;

@@ -1,108 +1,44 @@
 //! Clients that wait for a majority: each is answered in time, whatever the others send.
 
-use crate::disk::Disk;
-use chatroom_machine::{Action, Conn, Disconnect, Duration, Incoming, Instant, Machine};
-use chatroom_paxos::{KeyValue, LINKS, LOG, MASTERS, Node, OrderedChat, Paxos, StateMachine};
+use chatroom_machine::{Checks, Conn, Disconnect, Duration, Machine};
+use chatroom_paxos::{KeyValue, LINKS, LOG, Node, OrderedChat, Paxos, StateMachine};
+use chatroom_test_drivers::{Disk, Solo};
 use proptest::collection::vec;
 use proptest::prelude::*;
-use std::collections::BTreeSet;
 
-/// Server 0 of three, whose peers are down, or of a group of its own.
-struct Server<S: StateMachine> {
-    node: Node<Paxos<S>>,
-    now: Instant,
-    /// The clients that the server does not read from.
-    paused: BTreeSet<Conn>,
+type Server<S> = Solo<Node<Paxos<S>>>;
+
+/// Starts server 0 of three, whose peers are down.
+fn isolated<S: StateMachine>() -> Server<S> {
+    start(chatroom_core::Config::new(0, 3))
 }
 
-impl<S: StateMachine> Server<S> {
-    fn new() -> Self {
-        let mut node = Node::new(chatroom_core::Config::new(0, 3)).expect("the defaults");
-        Disk::default().recover(&mut node);
-        Self::start(node)
-    }
+/// Starts a server that is a group of its own.
+fn alone<S: StateMachine>() -> Server<S> {
+    let mut config = chatroom_core::Config::new(0, 1);
+    config.ephemeral = true;
+    start(config)
+}
 
-    fn alone() -> Self {
-        let mut config = chatroom_core::Config::new(0, 1);
-        config.ephemeral = true;
-        Self::start(Node::new(config).expect("the defaults"))
-    }
-
-    fn start(mut node: Node<Paxos<S>>) -> Self {
-        node.handle_start(Instant::ZERO);
-        Self {
-            node,
-            now: Instant::ZERO,
-            paused: BTreeSet::new(),
-        }
-    }
-
-    fn accept(&mut self) -> Conn {
-        let client = self
-            .node
-            .handle_accepted(self.now, MASTERS, Incoming::default());
-        client.expect("there is room")
-    }
-
-    fn drain(&mut self) {
-        while let Some(action) = self.node.poll() {
-            if let Action::Pause(client) = action {
-                self.paused.insert(client);
-            } else if let Action::Resume(client) = action {
-                self.paused.remove(&client);
-            }
-        }
-    }
-
-    fn send(&mut self, client: Conn, lines: &str) {
-        let handled = self.node.handle_bytes(self.now, client, lines.as_bytes());
-        handled.expect("it is open");
-        self.drain();
-    }
-
-    /// Lets time pass, in steps of the server's timer.
-    fn pass(&mut self, time: Duration) {
-        let end = self.now + time;
-        while self.now < end {
-            self.now = self.now + Duration::from_millis(100);
-            self.node.handle_timeout(self.now);
-            self.drain();
-        }
-    }
-
-    /// Takes what is sent to a client or a peer.
-    fn text(&mut self, to: Conn) -> String {
-        let mut text = Vec::new();
-        while let chunk @ [_, ..] = self.node.pending(to, 0) {
-            text.extend_from_slice(chunk);
-            let count = chunk.len();
-            let sent = self.node.handle_sent(self.now, to, count);
-            sent.expect("it was pending");
-            self.drain();
-        }
-        String::from_utf8(text).expect("lines are text")
-    }
-
-    /// Takes a client's replies, and returns how many lines these are.
-    fn replies(&mut self, client: Conn) -> usize {
-        self.text(client).lines().count()
-    }
+fn start<S: StateMachine>(config: chatroom_paxos::Config) -> Server<S> {
+    let node = Node::new(config).expect("the defaults");
+    Solo::idle(node, Checks::quick()).boot(Disk::default())
 }
 
 /// The answers to one read from a client would take 120 MB, and seconds.
 #[test]
 fn long_answers_are_given_in_turns() {
-    let mut store = Server::<KeyValue>::alone();
-    let [greedy, other] = [store.accept(), store.accept()];
+    let mut store = alone::<KeyValue>();
+    let [greedy, other] = [store.client(), store.client()];
     let value = "x".repeat(60_000);
     store.send(other, &format!("put a {value}\nput b {value}\n"));
-    assert_eq!(store.replies(other), 2);
+    assert_eq!(store.read(other).lines().count(), 2);
     store.send(greedy, &"scan\n".repeat(1_000));
     store.send(other, "get c\n");
-    assert_eq!(store.replies(other), 1, "nobody else waits");
-    store.pass(Duration::from_millis(5_000));
+    assert_eq!(store.read(other).lines().count(), 1, "nobody else waits");
+    store.advance(Duration::from_millis(5_000));
     let mut queued = 0;
-    while let chunk @ [_, ..] = store.node.pending(greedy, queued) {
+    while let chunk @ [_, ..] = store.server.pending(greedy, queued) {
         queued += chunk.len();
     }
     assert!(
@@ -111,34 +47,34 @@ fn long_answers_are_given_in_turns() {
     );
     let mut replies = 0;
     for _ in 0..1_000 {
-        replies += store.replies(greedy);
-        store.pass(Duration::from_millis(100));
+        replies += store.read(greedy).lines().count();
+        store.advance(Duration::from_millis(100));
     }
     assert_eq!(replies, 1_000);
 }
 
 #[test]
 fn a_request_behind_a_held_watch_is_answered_after_it() {
-    let mut store = Server::<KeyValue>::alone();
-    let client = store.accept();
+    let mut store = alone::<KeyValue>();
+    let client = store.client();
     store.send(client, "put a 1\nrevision\n");
-    let replies = store.text(client);
+    let replies = store.read(client);
     let revision = replies.trim_end().rsplit(' ').next().expect("a word");
     // The first two hold back the others.
     let watch = format!("wait 600000 watch {revision} quiet");
     store.send(client, &format!("get a\nadd 0\n{watch}\nget a\n"));
-    store.pass(Duration::from_millis(2_000));
-    let replies = store.text(client);
+    store.advance(Duration::from_millis(2_000));
+    let replies = store.read(client);
     let expected = format!("changes {revision} 0\nvalue 1\n");
     assert!(replies.ends_with(&expected), "{replies}");
 }
 
 /// Returns a store with a subscriber and another client, and the store's revision.
 fn subscribed(millis: u64) -> (Server<KeyValue>, [Conn; 2], u64) {
-    let mut store = Server::<KeyValue>::alone();
-    let [subscriber, other] = [store.accept(), store.accept()];
+    let mut store = alone::<KeyValue>();
+    let [subscriber, other] = [store.client(), store.client()];
     store.send(other, "revision\n");
-    let reply = store.text(other);
+    let reply = store.read(other);
     let revision = reply["revision ".len()..].trim().parse().expect(&reply);
     store.send(subscriber, &format!("wait {millis} subscribe {revision}\n"));
     (store, [subscriber, other], revision)
@@ -148,16 +84,16 @@ fn subscribed(millis: u64) -> (Server<KeyValue>, [Conn; 2], u64) {
 fn an_idle_subscriber_hears_less_and_less_often() {
     let (mut store, [subscriber, other], revision) = subscribed(5_000);
     for millis in [2_000, 4_000, 5_000, 5_000] {
-        store.pass(Duration::from_millis(millis - 100));
-        assert_eq!(store.text(subscriber), "");
-        store.pass(Duration::from_millis(200));
-        assert_eq!(store.text(subscriber), format!("changes {revision} 0\n"));
+        store.advance(Duration::from_millis(millis - 1));
+        assert_eq!(store.read(subscriber), "");
+        store.advance(Duration::from_millis(1));
+        assert_eq!(store.read(subscriber), format!("changes {revision} 0\n"));
     }
     store.send(other, "put a 1\n");
-    store.pass(Duration::from_millis(2_100));
+    store.advance(Duration::from_millis(2_100));
     let next = revision + 1;
     let expected = format!("changes {next} 1 {next} put a 1\nchanges {next} 0\n");
-    assert_eq!(store.text(subscriber), expected);
+    assert_eq!(store.read(subscriber), expected);
 }
 
 #[test]
@@ -166,17 +102,17 @@ fn a_subscriber_that_does_not_read_holds_little_and_misses_nothing() {
     let put = format!("put a {}\n", "x".repeat(30_000));
     for _ in 0..100 {
         store.send(other, &put);
-        assert_eq!(store.text(other), "ok\n");
+        assert_eq!(store.read(other), "ok\n");
     }
     let mut queued = 0;
-    while let chunk @ [_, ..] = store.node.pending(subscriber, queued) {
+    while let chunk @ [_, ..] = store.server.pending(subscriber, queued) {
         queued += chunk.len();
     }
     assert!(queued < (256 + 64) << 10, "{queued} bytes");
     let mut text = String::new();
     for _ in 0..10 {
-        text += &store.text(subscriber);
-        store.pass(Duration::from_millis(100));
+        text += &store.read(subscriber);
+        store.advance(Duration::from_millis(100));
     }
     assert_eq!(text.matches(" put a ").count(), 100);
 }
@@ -187,90 +123,83 @@ proptest! {
     #[test]
     fn a_quiet_subscriber_can_always_resume(sizes in vec(20_000..60_000_usize, 200)) {
         let (mut store, [everything, other], mut revision) = subscribed(600_000);
-        let [quiet, long_poll] = [store.accept(), store.accept()];
+        let [quiet, long_poll] = [store.client(), store.client()];
         store.send(quiet, &format!("wait 600000 subscribe {revision} quiet\n"));
         store.send(long_poll, &format!("wait 600000 watch {revision} quiet\n"));
         let mut replies = 0;
         for size in sizes {
             store.now = store.now + Duration::from_millis(1);
             store.send(other, &format!("put busy {}\n", "x".repeat(size)));
-            store.text(everything);
-            for line in store.text(quiet).lines() {
+            store.read(everything);
+            for line in store.read(quiet).lines() {
                 revision = line.split(' ').nth(1).expect(line).parse().expect(line);
                 replies += 1;
             }
             store.send(other, &format!("wait 0 watch {revision} quiet\n"));
-            let resumed = store.text(other);
+            let resumed = store.read(other);
             prop_assert!(resumed.starts_with("ok\nchanges "), "{resumed}");
         }
         prop_assert!(replies <= 12, "at most one for each MiB: {replies}");
-        prop_assert_eq!(store.text(long_poll), "");
+        prop_assert_eq!(store.read(long_poll), "");
     }
 }
 
 #[test]
 fn a_subscription_fails_without_a_majority() {
-    let mut store = Server::<KeyValue>::new();
-    let client = store.accept();
+    let mut store = isolated::<KeyValue>();
+    let client = store.client();
     store.send(client, "wait 600000 subscribe 0\n");
-    store.pass(Duration::from_millis(2_100));
-    assert!(store.text(client).starts_with("error no quorum"));
+    store.advance(Duration::from_millis(2_100));
+    assert!(store.read(client).starts_with("error no quorum"));
 }
 
 #[test]
 fn pipelined_commands_are_refused_together() {
-    let mut store = Server::<KeyValue>::new();
-    let mut chat = Server::<OrderedChat>::new();
-    let client = store.accept();
+    let mut store = isolated::<KeyValue>();
+    let mut chat = isolated::<OrderedChat>();
+    let client = store.client();
     store.send(client, &"get a\nput a 1\nadd 1\n".repeat(100));
-    store.pass(Duration::from_millis(1_000));
+    store.advance(Duration::from_millis(1_000));
     store.send(client, "get a\nput a 1\n");
-    store.pass(Duration::from_millis(900));
-    assert_eq!(store.replies(client), 0, "there is time left");
-    store.pass(Duration::from_millis(100));
-    assert_eq!(store.replies(client), 300);
-    store.pass(Duration::from_millis(1_000));
-    assert_eq!(store.replies(client), 2);
+    store.advance(Duration::from_millis(900));
+    assert_eq!(store.read(client).lines().count(), 0, "there is time left");
+    store.advance(Duration::from_millis(100));
+    assert_eq!(store.read(client).lines().count(), 300);
+    store.advance(Duration::from_millis(1_000));
+    assert_eq!(store.read(client).lines().count(), 2);
 
-    let client = chat.accept();
+    let client = chat.client();
     chat.send(client, &"broadcast a\nget\n".repeat(100));
-    chat.pass(Duration::from_millis(2_000));
-    assert_eq!(chat.replies(client), 200);
+    chat.advance(Duration::from_millis(2_000));
+    assert_eq!(chat.read(client).lines().count(), 200);
 }
 
 #[test]
 fn commands_of_closed_clients_are_forgotten() {
-    let mut store = Server::<KeyValue>::new();
-    let [first, second] = [store.accept(), store.accept()];
+    let mut store = isolated::<KeyValue>();
+    let [first, second] = [store.client(), store.client()];
     let lines = "get a\nput a 1\n".repeat(1_000);
     while !store.paused.contains(&first) {
         store.send(first, &lines);
     }
     store.send(second, "get a\n");
     assert!(store.paused.contains(&second), "the server is full");
-    let closed = store
-        .node
-        .handle_disconnected(store.now, first, Disconnect::Broken);
-    closed.expect("it was open");
-    store.drain();
-    store.pass(Duration::from_millis(100));
+    store.disconnect(first, Disconnect::Broken);
+    store.advance(Duration::from_millis(100));
     assert!(!store.paused.contains(&second), "there is room again");
-    store.pass(Duration::from_millis(2_000));
-    assert_eq!(store.replies(second), 1);
+    store.advance(Duration::from_millis(2_000));
+    assert_eq!(store.read(second).lines().count(), 1);
 }
 
 /// Creates a server that follows server 1, which has decided nothing yet, with the link to it and a
 /// client.
 fn follower() -> (Server<KeyValue>, Conn, Conn) {
-    let mut store = Server::<KeyValue>::new();
-    let link = store
-        .node
-        .handle_accepted(store.now, LINKS, Incoming::default());
-    let link = link.expect("there is room");
-    let client = store.accept();
-    Disk::default().sync(&mut store.node, LOG);
+    let mut store = isolated::<KeyValue>();
+    let link = store.accept(LINKS);
+    let client = store.client();
+    store.sync(LOG);
     store.send(link, &format!("ping 1\n{LEADS}"));
-    store.text(link);
+    store.read(link);
     (store, link, client)
 }
 
@@ -290,25 +219,25 @@ fn queries_of_a_connection_share_a_request_to_the_leader() {
     let gets = "get a\n".repeat(1_000);
     store.send(client, &format!("{gets}alive\nput a 1\nget a\n"));
     for replies in [1, 1_000] {
-        let sent = store.text(link);
+        let sent = store.read(link);
         assert!(!sent.contains(" request "), "the put must wait: {sent}");
         store.send(link, &answer(&sent));
-        assert_eq!(store.replies(client), replies);
+        assert_eq!(store.read(client).lines().count(), replies);
     }
-    assert!(store.text(link).contains(" request "));
+    assert!(store.read(link).contains(" request "));
 }
 
 #[test]
 fn commands_that_wait_are_not_refused_while_the_group_decides() {
     let (mut store, link, client) = follower();
     store.send(client, "get a\nput a 1\n");
-    let request = answer(&store.text(link));
+    let request = answer(&store.read(link));
     let pass = |store: &mut Server<KeyValue>, millis: u64| {
         for _ in 0..millis / 100 {
-            store.pass(Duration::from_millis(100));
+            store.advance(Duration::from_millis(100));
             store.send(link, LEADS);
         }
-        store.replies(client)
+        store.read(client).lines().count()
     };
     assert_eq!(pass(&mut store, 1_500), 0);
     store.send(link, &request);

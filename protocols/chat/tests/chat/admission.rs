@@ -1,7 +1,7 @@
 //! Connections that have not identified themselves: their limit, which are evicted at that limit,
 //! and when a listener pauses.
 
-use crate::harness::solo::Solo;
+use crate::harness::solo::{ChatSolo, Solo};
 use crate::harness::{at_ms, ms, us};
 use chatroom_chat::*;
 use chatroom_machine::*;

@@ -1,6 +1,6 @@
 //! The commands of clients and their replies.
 
-use crate::harness::solo::Solo;
+use crate::harness::solo::{ChatSolo, Solo};
 use chatroom_chat::*;
 use chatroom_machine::*;
 
@@ -258,7 +258,8 @@ fn shutdown_without_queued_output_halts_at_once() {
     s.server.handle_shutdown(s.now);
     s.drain();
     assert_eq!(s.halt, Some(Halt::Done));
-    let mut s = Solo::new(Config::new(1, 3));
+    let server = ChatServer::new(Config::new(1, 3)).unwrap();
+    let mut s = Solo::idle(server, Checks::thorough());
     s.server.handle_shutdown(s.now);
     s.server.handle_start(s.now);
     s.drain();

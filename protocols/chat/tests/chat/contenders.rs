@@ -1,7 +1,7 @@
 //! A second link that names a peer which is up: it waits until the first one ends or falls silent,
 //! and is closed if neither happens.
 
-use crate::harness::solo::Solo;
+use crate::harness::solo::{ChatSolo, Solo};
 use crate::harness::{at_ms, ms, us};
 use chatroom_chat::*;
 use chatroom_machine::*;

@@ -1,6 +1,6 @@
 //! Dials while many peers are missing: their total rate, and the pauses for each peer.
 
-use crate::harness::solo::Solo;
+use crate::harness::solo::{ChatSolo, Solo};
 use crate::harness::{ms, us};
 use chatroom_chat::*;
 use chatroom_machine::*;

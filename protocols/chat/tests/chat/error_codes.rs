@@ -1,7 +1,7 @@
 //! The codes of errors, which only clients that ask for them receive.
 
 use crate::harness::ms;
-use crate::harness::solo::Solo;
+use crate::harness::solo::{ChatSolo, Solo};
 use chatroom_chat::*;
 
 fn server(clients: usize) -> Solo {

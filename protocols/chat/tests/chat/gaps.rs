@@ -1,6 +1,6 @@
 //! A full log: dropped messages are counted and announced, and the server stays in the grid.
 
-use crate::harness::solo::Solo;
+use crate::harness::solo::{ChatSolo, Solo};
 use crate::harness::{ms, us};
 use chatroom_chat::*;
 use chatroom_machine::*;

@@ -1,7 +1,7 @@
 //! Every limit at its bound and one past it.
 
 use crate::harness::ms;
-use crate::harness::solo::Solo;
+use crate::harness::solo::{ChatSolo, Solo};
 use chatroom_chat::*;
 use chatroom_machine::*;
 

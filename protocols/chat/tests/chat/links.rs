@@ -1,6 +1,6 @@
 //! Links of the mesh: which peers are up, what an invalid line does, and which link replaces which.
 
-use crate::harness::solo::Solo;
+use crate::harness::solo::{ChatSolo, Solo};
 use chatroom_chat::*;
 use chatroom_machine::*;
 

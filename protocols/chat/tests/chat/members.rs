@@ -1,6 +1,6 @@
 //! Servers that join or leave the grid while this one runs.
 
-use crate::harness::solo::Solo;
+use crate::harness::solo::{ChatSolo, Solo};
 use crate::harness::{at_ms, ms};
 use chatroom_chat::*;
 use chatroom_machine::*;

@@ -3,8 +3,8 @@
 //!
 //! An *incarnation* is one run of a server's process.
 
-use crate::harness::net::Net;
 use chatroom_chat::{ChatServer, Config};
+use chatroom_test_drivers::Net;
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -74,7 +74,7 @@ struct RandomGrid {
 impl RandomGrid {
     fn new(size: usize) -> Self {
         Self {
-            net: Net::new(size),
+            net: Net::new(size, None),
             size,
             incarnations: vec![0; size],
             sent: vec![0; size],
@@ -88,7 +88,7 @@ impl RandomGrid {
     }
 
     fn start(&mut self, at: usize) {
-        if self.net.machine(at).is_some() {
+        if self.net.server(at).is_some() {
             return;
         }
         self.incarnations[at] += 1;
@@ -97,16 +97,16 @@ impl RandomGrid {
         let mut config = Config::new(at as u32, self.size as u32);
         config.seed = u64::from(self.incarnations[at]);
         self.net.start(at, ChatServer::new(config).expect("valid"));
-        self.clients[at] = self.net.client(at);
+        self.clients[at] = Some(self.net.client(at));
     }
 
     fn broadcast(&mut self, at: usize) {
-        if let (Some(client), true) = (self.clients[at], self.net.machine(at).is_some()) {
+        if let (Some(client), true) = (self.clients[at], self.net.server(at).is_some()) {
             self.sent[at] += 1;
             let text = (at, self.incarnations[at], self.sent[at]);
             self.broadcasts.insert(text);
-            let line = format!("broadcast {}.{}.{}\nget\n", text.0, text.1, text.2);
-            self.net.send(client, line.as_bytes());
+            let line = format!("broadcast {}.{}.{}\nget", text.0, text.1, text.2);
+            self.net.send(client, &line);
         }
     }
 
@@ -114,31 +114,32 @@ impl RandomGrid {
         self.step += 1;
         let host = |h: usize| h % self.size;
         match step {
-            Step::Connect(h) => drop(self.net.connect(host(h))),
-            Step::Accept(h, listener) => drop(self.net.accept(host(h), listener)),
-            Step::Write(h, which, most) => drop(self.net.write(host(h), which, most)),
-            Step::Read(h, which, most) => drop(self.net.read(host(h), which, most)),
+            Step::Connect(h) => self.net.connect(host(h)),
+            Step::Accept(h, listener) => self.net.accept(host(h), listener),
+            Step::Write(h, which, most) => self.net.write(host(h), which, most),
+            Step::Read(h, which, most) => self.net.read(host(h), which, most),
             Step::Advance(us) => {
                 let to = self.net.now + crate::harness::us(us);
-                self.net.advance(to);
+                while self.net.time_out(to) {}
+                self.net.now = to;
             }
             Step::Broadcast(h) => self.broadcast(host(h)),
             Step::Kill(h, share) => self.net.kill(host(h), share),
             Step::Start(h) => self.start(host(h)),
-            Step::Round => self.net.round(),
+            Step::Round => while self.net.step() {},
         }
         self.check();
     }
 
     fn check(&mut self) {
         for at in 0..self.size {
-            let own = self.net.machine(at).map(|m| parse(&m.protocol().log()));
+            let own = self.net.server(at).map(|m| parse(&m.protocol().log()));
             for text in own.unwrap_or_default().into_iter().filter(|t| t.0 == at) {
                 self.accepted.entry(text).or_insert(self.step);
             }
         }
         for at in 0..self.size {
-            let Some(machine) = self.net.machine(at) else {
+            let Some(machine) = self.net.server(at) else {
                 continue;
             };
             let log = machine.protocol().log();
@@ -185,28 +186,27 @@ impl RandomGrid {
         for at in 0..self.size {
             self.start(at);
         }
-        self.net.rounds(1000);
+        self.net.run(1000);
         let all: Vec<u32> = (0..self.size as u32).collect();
         for at in 0..self.size {
-            assert_eq!(self.net.machine(at).expect("it runs").alive(), all, "11");
+            assert_eq!(self.net.server(at).expect("it runs").alive(), all, "11");
             if let Some(client) = self.clients[at] {
-                self.net.receive(client);
+                self.net.take_replies(client);
             }
             self.broadcast(at);
         }
-        self.net.rounds(2);
+        self.net.run(2);
         self.check();
         for at in 0..self.size {
-            let log = self.net.machine(at).expect("it runs").protocol().log();
+            let log = self.net.server(at).expect("it runs").protocol().log();
             let entries = parse(&log);
             for sender in 0..self.size {
                 let text = (sender, self.incarnations[sender], self.sent[sender]);
                 assert!(entries.contains(&text), "6: {text:?} reached {at}");
             }
             let client = self.clients[at].expect("it has one");
-            let received = self.net.receive(client);
+            let received = self.net.take_replies(client);
             let own = format!("{at}.{}.{}", self.incarnations[at], self.sent[at]);
-            let received = String::from_utf8(received).expect("UTF-8");
             let reply = received.strip_prefix("messages ").expect("a reply");
             let entries = reply.strip_suffix('\n').expect("one whole reply");
             assert!(
@@ -225,7 +225,7 @@ proptest! {
         for at in 0..size {
             grid.start(at);
         }
-        grid.net.rounds(3);
+        grid.net.run(3);
         for step in steps {
             grid.apply(step);
         }

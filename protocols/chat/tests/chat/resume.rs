@@ -3,7 +3,7 @@
 //!
 //! An *incarnation* is one run of a server's process.
 
-use crate::harness::solo::Solo;
+use crate::harness::solo::{ChatSolo, Solo};
 use crate::harness::{ms, us};
 use chatroom_chat::*;
 use chatroom_machine::*;

@@ -1,6 +1,6 @@
 //! Messages that arrive together are handled as a batch, which must change nothing but the speed.
 
-use crate::harness::solo::Solo;
+use crate::harness::solo::{ChatSolo, Solo};
 use chatroom_chat::*;
 use chatroom_machine::*;
 use proptest::prelude::*;

@@ -1,7 +1,7 @@
 //! Connection slots for clients: which clients get one, wait for one or lose one, and their
 //! replies.
 
-use crate::harness::solo::Solo;
+use crate::harness::solo::{ChatSolo, Solo};
 use crate::harness::{at_ms, ms, us};
 use chatroom_chat::*;
 use chatroom_machine::*;

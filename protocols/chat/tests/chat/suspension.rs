@@ -1,7 +1,7 @@
 //! A server that was suspended does not suspect its peers for it; pauses between dials; how long a
 //! slow reader may block clients that broadcast.
 
-use crate::harness::solo::Solo;
+use crate::harness::solo::{ChatSolo, Solo};
 use crate::harness::{at_ms, ms, us};
 use chatroom_chat::*;
 use chatroom_machine::*;

@@ -1,6 +1,6 @@
 //! Every time constant at its bound and a microsecond to each side.
 
-use crate::harness::solo::Solo;
+use crate::harness::solo::{ChatSolo, Solo};
 use crate::harness::{at_ms, us};
 use chatroom_chat::*;
 use chatroom_machine::*;

@@ -1,8 +1,6 @@
-//! Test drivers with virtual time and no threads: one server whose connections the test controls
-//! ([`solo`]), and several on an in-memory network ([`net`]).
+//! What the tests share: a driver for one server, and helpers for times and bytes.
 #![allow(dead_code, unreachable_pub, missing_docs)]
 
-pub mod net;
 pub mod solo;
 
 use chatroom_machine::{Duration, Instant};

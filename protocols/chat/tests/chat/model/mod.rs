@@ -3,7 +3,7 @@
 
 mod reference;
 
-use crate::harness::solo::Solo;
+use crate::harness::solo::{ChatSolo, Solo};
 use chatroom_chat::*;
 use chatroom_machine::*;
 use proptest::prelude::*;
