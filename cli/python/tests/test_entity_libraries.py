@@ -6,6 +6,7 @@
 import dataclasses
 import itertools
 import json
+import pickle
 import random
 import unittest
 from collections.abc import Generator, Iterable
@@ -117,6 +118,23 @@ class Iterables(Stored):
                 self.assertEqual((next(find(value)), list(find(value))), ("a", ["b"]))
                 self.assertEqual([next(find(value), None) for _ in "ab"], ["b", None])
 
+    def test_next_within_a_loop_advances_that_loop(self):
+        self.start(kind := model(Iterable[int]), "always")
+        items = kind(part=range(5)).part
+        self.assertEqual([(item, next(items, None)) for item in items], [(0, 1), (2, 3), (4, None)])
+        self.assertEqual(pickle.loads(pickle.dumps(items)), [0, 1, 2, 3, 4])
+
+    def test_each_member_of_a_union_gets_all_items_of_an_iterator(self):
+        numbers, texts = (TypedDict("Message", {"parts": Iterable[item]}) for item in (int, str))
+        for validate, (hint, make) in itertools.product(MODES, [
+            (Union[Iterable[int], Iterable[str]], lambda items: items),
+            (list[Union[numbers, texts]], lambda items: [{"parts": items}]),
+        ]):
+            self.start(kind := model(hint), validate)
+            self.seen["value"] = kind(part=make(iter("ab")))
+            self.keeper.put()
+            self.assertEqual([value.part for value in self.readings()], [make(["a", "b"])] * 12)
+
     def test_a_constructor_takes_any_iterable_unless_a_union_has_its_type(self):
         for validate, given in itertools.product(MODES, [{"a": 1, "b": 2}, "ab", ("a", "b"), {"a": 1, "b": 2}.keys()]):
             kind = model(Iterable[str])
@@ -127,6 +145,7 @@ class Iterables(Stored):
         kind = model(Union[Iterable[str], str])
         self.start(kind, "always")
         self.assertEqual(kind(part="ab").part, "ab")
+        self.assertEqual(kind.model_validate({"part": ("a",)}, strict=True).part, ["a"])
 
     def test_an_assigned_iterator_is_stored_whole_or_refused(self):
         for kind in map(model, [Iterable[int], list[int], set[int]]):

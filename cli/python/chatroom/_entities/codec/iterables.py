@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import io
 import weakref
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
 from ..wire import Mismatch
@@ -22,29 +23,51 @@ def is_iterable(node: Node) -> bool:
     return node["type"] == "generator" or _LISTED in (node.get("metadata") or ())
 
 
-def _has_iterables(schema: Node) -> bool:
+def has_iterables(schema: Node) -> bool:
     return any(map(is_iterable, nodes_of(schema)))
 
 
 def making_items(original: Node) -> Node:
     """Returns the schema for a validator, in which an `Iterable` accepts what pydantic's does, and makes `Items`."""
     node = map_children(original, making_items)
-    if not is_iterable(node):
-        return node
     schemas = core().core_schema
-    reference = node.pop("ref", None)
-    # A union then prefers a member that takes a string or a mapping as it is.
-    lax = schemas.lax_or_strict_schema(schemas.no_info_before_validator_function(_listed, node), node, strict=False)
-    return dict(schemas.no_info_after_validator_function(Items, schemas.json_or_python_schema(node, lax), ref=reference))
+    before = schemas.no_info_before_validator_function
+    if is_iterable(node):
+        reference = node.pop("ref", None)
+        # A union then prefers a member that takes a string or a mapping as it is.
+        python = schemas.lax_or_strict_schema(before(_as_list, node), before(_as_list_if_collection, node), strict=False)
+        either = schemas.json_or_python_schema(node, python)
+        return dict(schemas.no_info_after_validator_function(Items, either, ref=reference))
+    if node["type"] == "union" and any(is_iterable(it) or it["type"] == "definition-ref" for it in nodes_of(original)):
+        reference = node.pop("ref", None)
+        # An error's path would otherwise name all these validators. The first versions of pydantic have no labels.
+        if "mode" in schemas.UnionSchema.__annotations__:
+            members = zip(original["choices"], node["choices"])
+            node["choices"] = [(new, "iterable") if type(old) is dict and is_iterable(old) else new for old, new in members]
+        return dict(schemas.json_or_python_schema(node, before(_read_once, node), ref=reference))
+    return node
 
 
-def _listed(value: Any) -> Any:
-    return list(value) if isinstance(value, (str, bytes, bytearray, Mapping)) else value
+def _as_list(value: Any) -> Any:
+    return list(value) if isinstance(value, Iterable) else value
+
+
+def _as_list_if_collection(value: Any) -> Any:
+    return value if isinstance(value, (str, bytes, bytearray, Mapping)) else _as_list(value)
+
+
+def _read_once(given: Any) -> Any:
+    """Returns the input of a union with lists in place of its iterators, which the first member would use up."""
+    if isinstance(given, Iterator) and not isinstance(given, (list, io.IOBase)):
+        return [_read_once(item) for item in given]
+    if type(given) is dict:
+        return {key: _read_once(item) for key, item in given.items()}
+    return type(given)(map(_read_once, given)) if type(given) in (list, tuple) else given
 
 
 def use_lists(adapter: Any) -> None:
     """Changes a `TypeAdapter`, and the classes within it, since the application calls their constructors too."""
-    if _has_iterables(schema := adapter.core_schema):
+    if has_iterables(schema := adapter.core_schema):
         for kind in classes_of(schema):
             complete(kind)
             use_lists_in(kind)
@@ -55,7 +78,7 @@ def use_lists_in(kind: Any) -> None:
     """Changes a class, if pydantic validates it."""
     if vars(kind).get("__pydantic_complete__") and kind not in _REBUILT:
         _REBUILT.add(kind)
-        if _has_iterables(schema := kind.__pydantic_core_schema__):
+        if has_iterables(schema := kind.__pydantic_core_schema__):
             kind.__pydantic_validator__, kind.__pydantic_serializer__ = _compile(schema)
 
 

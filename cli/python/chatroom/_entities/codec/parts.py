@@ -5,7 +5,8 @@ from __future__ import annotations
 import collections
 import dataclasses
 import functools
-from collections.abc import Callable, Iterable, Iterator
+import weakref
+from collections.abc import Callable, Generator, Iterable, Iterator
 from datetime import datetime
 from typing import Any, NamedTuple
 
@@ -18,10 +19,23 @@ COLLECTIONS = (*_SEQUENCES, set, frozenset)
 class Items(list[Any]):
     """The value of a field that is annotated as `Iterable`. Programs may call `next` on it, as on pydantic's."""
 
+    _loop: weakref.ref[Generator[Any, None, None]] | None = None
+
+    def __iter__(self) -> Iterator[Any]:
+        loop = (item for item in super().__iter__())
+        self._loop = weakref.ref(loop)
+        return loop
+
     def __next__(self) -> Any:
+        """Advances the loop that is running over the items. Without one, removes the first item."""
+        if loop := self._loop and self._loop():
+            return next(loop)
         if not self:
             raise StopIteration
         return self.pop(0)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return Items, (self[:],)
 
 
 def kind_of(value: Any) -> type:

@@ -29,7 +29,7 @@ from .core_schemas import (
     rebuilding,
     validates,
 )
-from .iterables import making_items
+from .iterables import has_iterables, making_items
 
 # Takes a model's class, its data, and the function that validates such data.
 Hook = Callable[[type, Any, Callable[[Any], Any]], Any]
@@ -142,7 +142,8 @@ class Validators:
             _DATA.reset(token)
 
     def _build(self, is_lenient: bool) -> Any:
-        derived = making_items(self._derive(self._schema, is_lenient))
+        derived = self._derive(self._schema, is_lenient)
+        derived = making_items(derived) if has_iterables(derived) else derived
         schema = core().core_schema.no_info_before_validator_function(lambda _: _DATA.get(), derived)
         with rebuilding(self.classes):
             return core().SchemaValidator(schema)
