@@ -67,9 +67,8 @@ impl Interruption {
 /// not transient, or after [`ATTEMPTS`] transfers. Also gives up if `begin` keeps failing for
 /// `timeout`, but not before it has tried every server.
 ///
-/// A server that was down or cut off may refuse to begin, because it has yet to hear of an agent.
-/// So a refusal is final only when every server has been tried. After a transient error, which may
-/// have left agents closed to their clients, it counts as transient too.
+/// An attempt that was interrupted may have left agents closed to their clients. From then on, a
+/// refusal is transient too if it may come from an outdated table of agents.
 fn with_failover<T>(
     config: &Config,
     timeout: Duration,
@@ -105,20 +104,25 @@ fn with_failover<T>(
         ]
         .contains(&error.code);
         was_interrupted |= is_transient && has_connected;
-        let has_begun = transfers > before;
-        let is_refused = !has_begun && matches!(error.code, ErrorCode::Rejected | ErrorCode::Full);
-        let is_late = since.elapsed() >= timeout || is_refused && !was_interrupted;
-        let is_exhausted = !has_begun && tried >= servers.len() && is_late;
-        if !(is_transient || is_refused) || is_exhausted || transfers == ATTEMPTS {
+        let is_transient = is_transient || was_interrupted && may_be_outdated(&error);
+        let is_late = transfers == before && tried >= servers.len() && since.elapsed() >= timeout;
+        if !is_transient || is_late || transfers == ATTEMPTS {
             return Err(error.into());
         }
-        if has_begun {
+        if transfers > before {
             since = Instant::now();
             let why = escape_untrusted(&error.message);
             print_error(format!("warning: starting over: {address}: {why}\n").as_bytes());
         }
         std::thread::sleep(RETRY_PAUSE);
     }
+}
+
+/// Returns whether a server that was down or cut off might refuse in this way, because it has yet
+/// to hear of an agent or of a higher quota.
+fn may_be_outdated(error: &Error) -> bool {
+    error.message.starts_with("this grid has no agent ")
+        || error.message.contains(" has a quota of ")
 }
 
 fn ask(frames: &mut Frames, head: &str, rest: &[u8]) -> Result<Vec<u8>, Error> {
@@ -467,18 +471,19 @@ mod tests {
         address
     }
 
-    /// Lets `begin` fail with each of `codes` and then succeed, in a grid of three servers. Returns
+    /// Lets `begin` fail with each of `errors` and then succeed, in a grid of three servers. Returns
     /// the outcome and the number of attempts.
-    fn attempt(codes: &[ErrorCode]) -> (Result<(), ErrorCode>, usize) {
+    fn attempt(errors: &[(ErrorCode, &str)]) -> (Result<(), ErrorCode>, usize) {
         let config = Config::new([greeter(), greeter(), greeter()]).unwrap();
         let mut attempts = 0;
         let begin = |_: &mut Frames| {
             attempts += 1;
-            let Some(&code) = codes.get(attempts - 1) else {
+            let Some(&(code, message)) = errors.get(attempts - 1) else {
                 return Ok(());
             };
-            let mut error = Error::from(io::Error::other("no"));
+            let mut error = Error::from(io::Error::other(""));
             error.code = code;
+            error.message = message.into();
             Err(error.into())
         };
         let outcome = with_failover(&config, Duration::MAX, begin, |_, ()| Ok(()));
@@ -490,14 +495,14 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_is_final_once_every_server_has_been_asked() {
-        assert_eq!(attempt(&[Rejected; 2]), (Ok(()), 3));
-        assert_eq!(attempt(&[Rejected; 3]), (Err(Rejected), 3));
-    }
-
-    #[test]
-    fn after_an_interruption_servers_get_time_to_hear_of_an_agent() {
-        let codes = [Unavailable, Rejected, Rejected, Rejected];
-        assert_eq!(attempt(&codes), (Ok(()), 5));
+    fn only_after_an_interruption_do_servers_get_time_to_hear_of_an_agent() {
+        let lost = (Unavailable, "the connection broke");
+        let unknown = (Rejected, "this grid has no agent \"a\"");
+        assert_eq!(attempt(&[lost, unknown, unknown, unknown]), (Ok(()), 5));
+        assert_eq!(attempt(&[unknown]), (Err(Rejected), 1));
+        assert_eq!(
+            attempt(&[lost, (Rejected, "a: it has data")]),
+            (Err(Rejected), 2)
+        );
     }
 }
