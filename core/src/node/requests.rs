@@ -147,7 +147,8 @@ impl AnyNode<'_> {
                 }
                 Err(NoFrame::NoLength) => {
                     let why = "invalid frame: expected LENGTH-BYTES, as in 6-status";
-                    let (reason, code) = (CloseReason::Malformed, ErrorCode::Invalid);
+                    let reason = CloseReason::Malformed;
+                    let code = ErrorCode::Invalid;
                     self.clients.dismiss(&mut self.out, conn, reason, code, why);
                     break;
                 }

@@ -19,7 +19,8 @@ impl Leader {
         let mut config = Config::<Options>::new(0, 3);
         config.protocol.initial_quorum = InitialQuorum::Majority;
         let mut solo = Solo::started(Node::new(config).expect("the defaults"));
-        let (link, client) = (solo.accept(LINKS), solo.client());
+        let link = solo.accept(LINKS);
+        let client = solo.client();
         let mut leader = Self { solo, link, client };
         leader.send(link, "ping 1\nkv 1 status - 1 0 0\n");
         leader.send(link, "kv 1 yes 1\n");

@@ -26,7 +26,8 @@ impl Server {
         config.protocol.initial_quorum = InitialQuorum::Majority;
         let node = Node::new(config).expect("valid");
         let mut solo = Solo::recovered(node, Disk::of(LOG, records));
-        let (link, client) = (solo.accept(LINKS), solo.client());
+        let link = solo.accept(LINKS);
+        let client = solo.client();
         let mut server = Self { solo, link, client };
         server.receive("ping 1\n");
         server
@@ -45,6 +46,7 @@ impl Server {
     /// Sends a line from the client, and returns the reply.
     fn command(&mut self, line: &str) -> String {
         self.solo.send(self.client, line);
+        assert_eq!(self.solo.halt, None);
         self.solo.read(self.client)
     }
 }

@@ -174,7 +174,7 @@ impl Altered {
                     && old != *link
                     && self.fault == Fault::RepeatsAfterRestart
                 {
-                    let (conn, text) = (Some(old), text.into());
+                    let conn = Some(old);
                     let late = ChatEvent::Delivered {
                         sender: 0,
                         conn,
@@ -309,8 +309,10 @@ impl Machine for Altered {
 
     fn handle_remotes(&mut self, now: Instant, count: u32) -> Result<(), Refused> {
         if self.fault == Fault::KeepsRemoved && self.up.iter().any(|(peer, _)| *peer >= count) {
-            let (servers, before) = (count, count + 1);
-            let resized = NodeEvent::Resized { servers, before };
+            let resized = NodeEvent::Resized {
+                servers: count,
+                before: count + 1,
+            };
             self.queue.push_back(Action::Event(resized));
             return Ok(());
         }

@@ -78,8 +78,8 @@ impl<M: Machine> Solo<M> {
                     assert!(earlier.is_none(), "two dials of {to:?}");
                 }
                 Action::Send(_) | Action::Store(_) => {}
-                Action::Pause(conn) => _ = self.paused.insert(conn),
-                Action::Resume(conn) => _ = self.paused.remove(&conn),
+                Action::Pause(conn) => assert!(self.paused.insert(conn)),
+                Action::Resume(conn) => assert!(self.paused.remove(&conn)),
                 Action::Close(conn) => {
                     self.forget(conn);
                     self.closed.push(conn);
