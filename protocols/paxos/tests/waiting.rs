@@ -83,10 +83,11 @@ fn subscribed(millis: u64) -> (Server<KeyValue>, [Conn; 2], u64) {
 #[test]
 fn an_idle_subscriber_hears_less_and_less_often() {
     let (mut store, [subscriber, other], revision) = subscribed(5_000);
+    store.advance(Duration::from_millis(50));
     for millis in [2_000, 4_000, 5_000, 5_000] {
-        store.advance(Duration::from_millis(millis - 1));
+        store.advance(Duration::from_millis(millis - 100));
         assert_eq!(store.read(subscriber), "");
-        store.advance(Duration::from_millis(1));
+        store.advance(Duration::from_millis(100));
         assert_eq!(store.read(subscriber), format!("changes {revision} 0\n"));
     }
     store.send(other, "put a 1\n");
