@@ -58,6 +58,7 @@ pub(crate) mod traces;
 mod upgrades;
 mod versions;
 
+pub(crate) use events::POLL_LIFE;
 #[cfg(any(feature = "_simulation", not(feature = "_server-only")))]
 pub use flawed::ENTITY_BUGS;
 pub(crate) use indexes::Definition;

@@ -32,7 +32,7 @@ pub(super) const HISTORY: &str = "history";
 /// The size in bytes at which a reply takes no more events.
 const PAGE: usize = 32 << 10;
 /// How long a poll is kept. Its server gives it up sooner, and polls again if it has subscribers.
-const POLL_LIFE: Duration = MINUTE;
+pub(crate) const POLL_LIFE: Duration = MINUTE;
 /// How long the events of a deleted entity remain, so that its subscribers get the last ones.
 const LINGER: Duration = HOUR;
 /// The unit of the time in the name of a history. See [`history_name`].

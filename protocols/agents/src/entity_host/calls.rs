@@ -11,6 +11,7 @@ use super::server::{Server, Shard};
 use super::space::check_call;
 use crate::agent::BucketAddress;
 use crate::bounds::Backpressure;
+use crate::entities::POLL_LIFE;
 use crate::event::Cx;
 use crate::reply::Reply;
 use crate::request_tracker::Availability;
@@ -23,6 +24,7 @@ use chatroom_entity_protocol::reply::Events;
 use chatroom_entity_protocol::{
     After, CallId, ClientCall, Code, Command, Failure, Operation, Outcome, Position, Syntax,
 };
+use chatroom_machine::Instant;
 
 /// For how many sweeps a call and a poll wait before their client is told to ask again.
 const CALL_SWEEPS: u64 = 10;
@@ -144,6 +146,7 @@ struct Open {
     address: BucketAddress,
     waiters: Vec<Waiter>,
     poll: Option<Poll>,
+    opened_at: Instant,
     /// The sweeps since the request was applied without a reply. Until then, the timeouts of all
     /// agents' requests apply.
     sweeps: Option<u64>,
@@ -151,7 +154,12 @@ struct Open {
 
 impl Open {
     /// Returns the reply if the request has waited long enough, or its shard is out of reach.
-    fn expiry_reply(&self, server: &impl Server, executors: &Executors) -> Option<Reply> {
+    fn expiry_reply(
+        &self,
+        now: Instant,
+        server: &impl Server,
+        executors: &Executors,
+    ) -> Option<Reply> {
         let sweeps = self.sweeps?;
         let group = server.group_of(self.address)?;
         let availability = server.availability(group);
@@ -160,7 +168,11 @@ impl Open {
             return Some(Reply::Error(ErrorCode::Uncertain, reason.into()));
         }
         let reason = match &self.poll {
-            Some(poll) => return (sweeps >= POLL_SWEEPS).then(|| Reply::text(poll.empty_reply())),
+            Some(poll) => {
+                // During a pause this server counts no sweeps, but the shard may forget the poll.
+                let is_over = sweeps >= POLL_SWEEPS || now.since(self.opened_at) >= POLL_LIFE;
+                return is_over.then(|| Reply::text(poll.empty_reply()));
+            }
             None if sweeps < CALL_SWEEPS => return None,
             None if executors.choose(server, group).is_none() => {
                 "the call is accepted, but no worker runs its type: start one with `chatroom run`"
@@ -228,6 +240,7 @@ impl Calls {
             address,
             waiters: [waiter.clone()].into(),
             poll,
+            opened_at: cx.now(),
             sweeps: None,
         };
         self.open.insert(number, open);
@@ -276,7 +289,7 @@ impl Calls {
     ) {
         let expired = self.open.iter_mut().filter_map(|(number, open)| {
             open.sweeps = open.sweeps.map(|sweeps| sweeps + 1);
-            Some((*number, open.expiry_reply(server, executors)?))
+            Some((*number, open.expiry_reply(cx.now(), server, executors)?))
         });
         for (number, reply) in expired.into_iter().collect::<Vec<_>>() {
             server.abandon(number);
