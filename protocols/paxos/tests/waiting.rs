@@ -83,15 +83,20 @@ fn subscribed(millis: u64) -> (Server<KeyValue>, [Conn; 2], u64) {
 #[test]
 fn an_idle_subscriber_hears_less_and_less_often() {
     let (mut store, [subscriber, other], revision) = subscribed(5_000);
-    store.advance(Duration::from_millis(50));
+    let pass = |store: &mut Server<KeyValue>, millis: u64| {
+        for _ in 0..millis / 100 {
+            store.now = store.now + Duration::from_millis(100);
+            store.tick();
+        }
+    };
     for millis in [2_000, 4_000, 5_000, 5_000] {
-        store.advance(Duration::from_millis(millis - 100));
+        pass(&mut store, millis - 100);
         assert_eq!(store.read(subscriber), "");
-        store.advance(Duration::from_millis(100));
+        pass(&mut store, 200);
         assert_eq!(store.read(subscriber), format!("changes {revision} 0\n"));
     }
     store.send(other, "put a 1\n");
-    store.advance(Duration::from_millis(2_100));
+    pass(&mut store, 2_100);
     let next = revision + 1;
     let expected = format!("changes {next} 1 {next} put a 1\nchanges {next} 0\n");
     assert_eq!(store.read(subscriber), expected);
