@@ -505,6 +505,9 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
                 }
             }
             Message::Tip(frontier) => {
+                if !self.learner.has_asked(from) {
+                    self.role.handle_refusal();
+                }
                 self.learner.end(from);
                 self.group.peers[from as usize].status.frontier = frontier;
                 // Another peer may have said meanwhile that it knows more.
@@ -660,6 +663,7 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
             sent: false,
             asked: Attempt::first(now),
             takes_over,
+            is_refused: false,
             promises: Promises::default(),
         });
         self.out.send(self.group.id, Message::P1a(ballot, from));
@@ -910,8 +914,9 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
             // now.
             Role::Scouting(scout) => {
                 let has_learned = scout.sent && scout.from < frontier;
-                let late = has_learned && scout.asked.is_late(now, pause);
+                let late = has_learned && (scout.is_refused || scout.asked.is_late(now, pause));
                 if late {
+                    scout.is_refused = false;
                     scout.asked.repeat(now);
                     scout.from = frontier;
                 }

@@ -48,6 +48,8 @@ pub(crate) struct Scout<V> {
     pub(crate) asked: Attempt,
     /// Whether the election was forced, and so continues even if there is a leader.
     pub(crate) takes_over: bool,
+    /// Whether to ask again as soon as this server has learned more slots.
+    pub(crate) is_refused: bool,
     pub(crate) promises: Promises<V>,
 }
 
@@ -155,6 +157,15 @@ impl<V: Value> Role<V> {
         match self {
             Self::Leading(leader) => Some(leader),
             Self::Follower | Self::PreVoting { .. } | Self::Scouting(_) => None,
+        }
+    }
+
+    /// Handles an acceptor's refusal to report on slots that it has compacted. A forced election
+    /// must expect one, since no pre-vote has shown that this server is up to date. Its own promise
+    /// may have deposed the leader already, so the group can't wait for a timeout.
+    pub(crate) const fn handle_refusal(&mut self) {
+        if let Self::Scouting(scout) = self {
+            scout.is_refused = scout.takes_over;
         }
     }
 

@@ -31,7 +31,7 @@ impl Learner {
         self.asked.is_some()
     }
 
-    fn has_asked(&self, peer: u32) -> bool {
+    pub(crate) fn has_asked(&self, peer: u32) -> bool {
         self.asked.is_some_and(|(asked, _)| asked == peer)
     }
 

@@ -204,6 +204,19 @@ fn a_candidate_that_has_caught_up_asks_again_once_its_ballot_is_durable() {
 }
 
 #[test]
+fn a_refused_takeover_asks_again_as_soon_as_it_has_caught_up() {
+    let mut server = Server::new().candidate();
+    let again = Send(0, P1a(OWN, 1));
+    server.receive(0, Message::Tip(1));
+    assert!(!server.tick().contains(&Send(0, P1a(OWN, 0))));
+    server.receive(0, Chosen(0, value("a")));
+    server.receive(0, Message::Tip(1));
+    assert!(server.tick().contains(&again));
+    server.learn_below(2);
+    assert!(!server.tick().contains(&Send(0, P1a(OWN, 2))), "not due");
+}
+
+#[test]
 fn a_candidate_that_compacts_during_its_sync_starts_from_a_later_slot() {
     let mut server = Server::new();
     let ballot = ballot(1, ME);
