@@ -124,6 +124,17 @@ class Iterables(Stored):
         self.assertEqual([(item, next(items, None)) for item in items], [(0, 1), (2, 3), (4, None)])
         self.assertEqual(pickle.loads(pickle.dumps(items)), [0, 1, 2, 3, 4])
 
+    def test_a_serializer_that_calls_next_takes_nothing_away(self):
+        for seed, validate in itertools.product(range(12), MODES):
+            hint = Annotated[Iterable[str], pydantic.PlainSerializer(lambda items: [next(items), *items])]
+            if seed % 2 and validate == "always":
+                hint = Annotated[hint, pydantic.AfterValidator(lambda items: items)]
+            hint, data, find = nested(hint, ["a", "b"], seed)
+            with self.subTest(seed=seed, validate=validate):
+                self.start(hint, validate)
+                self.assertEqual(self.keeper.enter(value=data), data)
+                self.assertEqual([find(value) for value in self.readings()], [["a", "b"]] * 12)
+
     def test_each_member_of_a_union_gets_all_items_of_an_iterator(self):
         numbers, texts = (TypedDict("Message", {"parts": Iterable[item]}) for item in (int, str))
         for validate, (hint, make) in itertools.product(MODES, [

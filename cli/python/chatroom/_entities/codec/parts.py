@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import collections
+import contextvars
 import dataclasses
 import functools
 import weakref
@@ -14,6 +15,7 @@ from .scalars import SCALARS
 
 _SEQUENCES = (list, tuple, collections.deque)
 COLLECTIONS = (*_SEQUENCES, set, frozenset)
+_TAKEN: contextvars.ContextVar[list[tuple[Items, Any]]] = contextvars.ContextVar("taken")
 
 
 class Items(list[Any]):
@@ -32,10 +34,23 @@ class Items(list[Any]):
             return next(loop)
         if not self:
             raise StopIteration
+        _TAKEN.get([]).append((self, self[0]))
         return self.pop(0)
 
     def __reduce__(self) -> tuple[Any, ...]:
         return Items, (self[:],)
+
+
+def keeping_items(serialize: Callable[..., Any], value: Any, **options: Any) -> Any:
+    """Runs a serializer, and puts back what it has taken with `next`, since a value is written more than once."""
+    taken: list[tuple[Items, Any]] = []
+    token = _TAKEN.set(taken)
+    try:
+        return serialize(value, **options)
+    finally:
+        _TAKEN.reset(token)
+        for items, item in reversed(taken):
+            items.insert(0, item)
 
 
 def kind_of(value: Any) -> type:
