@@ -94,8 +94,11 @@ fn check_under_attack(kind: Kind) {
     (0..3).for_each(|id| grid.start(id));
     grid.wait_alive(&[0, 1, 2]);
     let pump = Pump::start(&grid, &[0, 1, 2]);
-    let descriptors = |id| fs::read_dir(format!("/proc/{}/fd", grid.pid(id))).map(Iterator::count);
-    let idle = [0, 1, 2].map(|id| descriptors(id).unwrap_or_default());
+    let descriptors = |id| {
+        let open = fs::read_dir(format!("/proc/{}/fd", grid.pid(id)));
+        open.expect("it runs").count()
+    };
+    let idle = [0, 1, 2].map(descriptors);
     let count = attacks();
     // A tenth of the attacks first, so that the baseline includes the memory that an attack
     // occupies.
@@ -114,7 +117,7 @@ fn check_under_attack(kind: Kind) {
     });
     pump.stop_and_check(&grid);
     until("the attackers' connections are closed", || {
-        (0..3).all(|id| descriptors(id).unwrap_or_default() <= idle[id])
+        (0..3).all(|id| descriptors(id) <= idle[id])
     });
     for (before, after) in before.into_iter().zip(after) {
         assert!(
