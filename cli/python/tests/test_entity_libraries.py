@@ -124,6 +124,27 @@ class Iterables(Stored):
         self.assertEqual([(item, next(items, None)) for item in items], [(0, 1), (2, 3), (4, None)])
         self.assertEqual(pickle.loads(pickle.dumps(items)), [0, 1, 2, 3, 4])
 
+    def test_publishing_a_model_does_not_disturb_a_loop_over_its_items(self):
+        serializer = pydantic.PlainSerializer(lambda items: [next(items), *items])
+        for validate, hint in itertools.product(MODES, [Iterable[int], Annotated[Iterable[int], serializer]]):
+            kind = model(hint)
+
+            @chatroom.entity(validate=validate)
+            class Pairs:
+                def go(self, ctx, value: kind):
+                    pairs = []
+                    for item in value.part:
+                        ctx.publish(value)
+                        pairs.append([item, next(value.part)])
+                    return pairs, value.part
+
+                def replace(self, ctx, value: kind) -> kind:
+                    return value.model_copy(update={"part": iter([7, 8])})
+
+            entity = chatroom.Harness(Pairs).get("Pairs", "a")
+            self.assertEqual(entity.go(value={"part": [0, 1, 2, 3]}), [[[0, 1], [2, 3]], [0, 1, 2, 3]])
+            self.assertEqual(entity.replace(value={"part": [0]}), {"part": [7, 8]})
+
     def test_a_serializer_that_calls_next_takes_nothing_away(self):
         for seed, validate in itertools.product(range(12), MODES):
             hint = Annotated[Iterable[str], pydantic.PlainSerializer(lambda items: [next(items), *items])]

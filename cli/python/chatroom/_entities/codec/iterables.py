@@ -115,5 +115,5 @@ def drain(part: Any, seen: dict[int, object] | None = None) -> Any:
     elif isinstance(part, Iterator) and type(part).__module__ in _LAZY_MODULES:
         if getattr(part, "index", 0):
             raise Mismatch("expected a list, got pydantic's iterator, which has been read: call `list` on it first")
-        return [drain(item, seen) for item in part]
+        return Items(drain(item, seen) for item in part)
     return part

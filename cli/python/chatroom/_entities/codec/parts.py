@@ -21,16 +21,19 @@ _TAKEN: contextvars.ContextVar[list[tuple[Items, Any]]] = contextvars.ContextVar
 class Items(list[Any]):
     """The value of a field that is annotated as `Iterable`. Programs may call `next` on it, as on pydantic's."""
 
-    _loop: weakref.ref[Generator[Any, None, None]] | None = None
+    @functools.cached_property
+    def _loops(self) -> weakref.WeakValueDictionary[bool, Generator[Any, None, None]]:
+        """The outermost running loops, by whether they are a serializer's. One may run within a handler's."""
+        return weakref.WeakValueDictionary()
 
     def __iter__(self) -> Iterator[Any]:
         loop = (item for item in super().__iter__())
-        self._loop = weakref.ref(loop)
+        self._loops.setdefault(_TAKEN.get(None) is not None, loop)
         return loop
 
     def __next__(self) -> Any:
         """Advances the loop that is running over the items. Without one, removes the first item."""
-        if loop := self._loop and self._loop():
+        if loop := self._loops.get(_TAKEN.get(None) is not None):
             return next(loop)
         if not self:
             raise StopIteration
