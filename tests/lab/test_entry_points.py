@@ -60,7 +60,7 @@ class Imports(Bench):
             self.succeeds(check + IMPORT_ALL + check, *path)
             self.succeeds(IMPORT_ALL + check, *path)
 
-    @unittest.skipIf(sys.version_info[0] == 2, "a package needs __init__.py in Python 2")
+    @unittest.skipIf(sys.version_info[0] == 2, "needs Python 3, in which a package may lack __init__.py")
     def test_a_user_may_have_plain_folders_of_the_same_names(self):
         for name in ("lab", "checks"):
             os.makedirs(self.path("mine", name))
