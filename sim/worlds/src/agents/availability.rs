@@ -180,11 +180,12 @@ impl Availability {
             self.faults
                 .exemption(groups, server, &self.with_recovery(&during))
         } else {
+            let is_missed = code == ErrorCode::Uncertain && why == Some(Unanswered::Missed);
             // A replica whose connections close with each version of the placement table may have
             // to catch up from a snapshot, which contains no replies.
-            let skipped = code == ErrorCode::Uncertain
-                && why == Some(Unanswered::Missed)
-                && self.was_changing(groups, request.sent);
+            let skipped = is_missed && self.was_changing(groups, request.sent);
+            // So may one that lags when the leader changes: simulated servers keep very short logs.
+            let lagged = is_missed && self.is_narrow;
             // The client's server can't measure the disks of the agents to which routes lead.
             let overtaken = code == ErrorCode::Uncertain
                 && why == Some(Unanswered::Deferred)
@@ -193,6 +194,7 @@ impl Availability {
                 .or(overtaken
                     .then_some("exempt: a deferred reply timed out over slow links or disks"))
                 .or(skipped.then_some("exempt: a replica of a changing group skipped the reply"))
+                .or(lagged.then_some("exempt: a replica behind narrow links skipped the reply"))
         };
         let property = if blames_replicas || !is_transient {
             TRUE_ERRORS
