@@ -50,6 +50,8 @@ pub(crate) struct History {
     pub(crate) output: String,
     /// The calls that reached a supervisor, in the order of their first tasks.
     pub(crate) deliveries: Vec<Delivery>,
+    /// The indices of those that took effect, in that order. One that waits for room is overtaken.
+    pub(crate) commits: Vec<usize>,
     /// The index of each delivery, by the id of its call.
     ids: BTreeMap<String, usize>,
     pub(crate) ahead: Vec<Ahead>,
@@ -522,6 +524,7 @@ impl History {
         delivery.committed = delivery.run_that_leaves(state);
         if let Some(run) = delivery.committed {
             let ran_at = delivery.runs[run].at;
+            self.commits.push(index);
             self.apply(address, index, ran_at);
             return Ok(());
         }

@@ -275,7 +275,8 @@ fn may_have_skipped(history: &History, call: &Call) -> bool {
 fn check_messages(history: &History, unexplained: &mut Unexplained<'_>) -> Checked {
     let stored = Reply::new("ok", "\"ok\"");
     let mut latest = BTreeMap::new();
-    for delivery in &history.deliveries {
+    for commit in &history.commits {
+        let delivery = &history.deliveries[*commit];
         let sender = delivery.task.entity();
         for effect in delivery.effects() {
             let (Effect::Send {
