@@ -91,8 +91,9 @@ class Iterables(Stored):
                     self.seen["value"] = hint(**data)
                     self.assertEqual(list(find(self.seen["value"])), ["a", "b"])
                     self.keeper.put()
-                for value in self.readings():
-                    self.assertEqual(list(find(value)), ["a", "b"])
+                for way, value in zip(WAYS * 2, self.readings()):
+                    for _ in range(2 if way in ("state", "item") else 1):
+                        self.assertEqual(list(find(value)), ["a", "b"])
 
     def test_a_validator_may_read_the_items(self):
         class Basket(BaseModel):
@@ -116,7 +117,80 @@ class Iterables(Stored):
             self.keeper.enter(value=data)
             for value in (hint(**data), next(self.readings())):
                 self.assertEqual((next(find(value)), list(find(value))), ("a", ["b"]))
-                self.assertEqual([next(find(value), None) for _ in "ab"], ["b", None])
+                self.assertIsNone(next(find(value), None))
+
+    def test_an_argument_is_read_in_pieces_as_in_pydantic_and_stored_whole(self):
+        for seed, validate in itertools.product(range(24), MODES):
+            with self.subTest(seed=seed, validate=validate):
+                self.read_in_pieces(seed, validate)
+
+    def read_in_pieces(self, seed, validate):
+        rng = random.Random(seed)
+        items, sizes = list(range(rng.randrange(6))), rng.choices([1, 2, 100], k=6)
+        hint, data, find = nested(Iterable[int], items, seed)
+
+        def read(field):
+            return [list(itertools.islice(field, size)) for size in sizes]
+
+        pieces = read(find(hint(**data)))
+
+        @chatroom.entity(validate=validate)
+        class Reader:
+            kept: Optional[hint] = None
+
+            def keep(self, ctx, value: hint) -> list:
+                self.kept = value
+                return read(find(value))
+
+            def recall(self, ctx) -> list:
+                return read(find(self.kept))
+
+        reader = chatroom.Harness(Reader).get("Reader", "a")
+        self.assertEqual(reader.keep(value=data), pieces)
+        self.assertEqual([reader.recall(), reader.recall()], [read(items)] * 2)
+
+    def test_a_second_loop_warns_and_a_new_model_gets_all_items(self):
+        self.start(kind := model(Iterable[int]), "always")
+        items = kind(part=[1, 2]).part
+        self.assertEqual(list(items), [1, 2])
+        with self.assertLogs("chatroom") as logs:
+            self.assertEqual(list(items), [])
+        self.assertRegex(logs.output[0], r"test_entity_libraries.py:\d+: .* `field\[:\]`")
+        self.assertEqual(list(kind(part=items).part), [1, 2])
+
+    def test_printing_a_field_does_not_read_it(self):
+        self.start(kind := model(Iterable[int]), "always")
+        value = kind(part=[1, 2])
+        self.assertEqual(json.dumps(dict(value), default=str), '{"part": [1, 2]}')
+        self.assertEqual(list(value.part), [1, 2])
+
+    def test_an_item_that_is_put_back_is_stored_once(self):
+        def peek(items):
+            return itertools.chain([next(iter(items))], items)
+
+        for validate in MODES:
+            self.start(kind := model(Iterable[int]), validate)
+            self.seen["value"] = kind(part=peek(kind(part=[1, 2, 3]).part))
+            self.keeper.put()
+            self.assertEqual([value.part for value in self.readings()], [[1, 2, 3]] * 12)
+
+    def test_a_validator_that_reads_a_header_leaves_the_rest_of_an_argument(self):
+        class Table(BaseModel):
+            rows: Iterable[int]
+            head: int = 0
+
+            @pydantic.model_validator(mode="after")
+            def split(self):
+                self.head = next(iter(self.rows))
+                return self
+
+        for validate, rows in itertools.product(MODES, [[1], [1, 2, 3]]):
+            @chatroom.entity(validate=validate)
+            class Reader:
+                def read(self, ctx, table: Table) -> list:
+                    return [table.head, *table.rows]
+
+            self.assertEqual(chatroom.Harness(Reader).get("Reader", "a").read(table={"rows": rows}), rows)
 
     def test_next_within_a_loop_advances_that_loop(self):
         self.start(kind := model(Iterable[int]), "always")

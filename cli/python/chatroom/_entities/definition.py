@@ -16,6 +16,7 @@ from typing import Any, ClassVar, Literal, TypeVar, overload
 
 from . import maps, protocol, wire
 from .codec import ANY, NONE, Builder, Codec, Either, Fields, Mode, Modes, Unknown, default_of, infer, marks, trust
+from .codec.items import reading_stored
 from .codec.modes import loader_for
 from .defaults import closure, is_constant
 from .hints import of_class, of_function, unalias
@@ -442,7 +443,8 @@ class EntityType:
             items[name] = maps.load(self.name, name, codec, data.pop(name, {}), is_exact and not has_items)
         try:
             table = {} if unknown is None else unknown
-            instance.__dict__ = trust.run(trust.STORED, self._modes.reader(is_exact).decode, data, table, instance)
+            decode = self._modes.reader(is_exact).decode
+            instance.__dict__ = trust.run(trust.STORED, reading_stored, decode, data, table, instance)
         except Mismatch as error:
             raise error.within(self.name) from None
         if items:

@@ -10,6 +10,7 @@ from typing import Any, NamedTuple, NoReturn, Protocol, TypeVar, overload
 
 from . import protocol, wire
 from .codec import ANY, Codec, Either, Modes, Unknown, infer, marks, trust
+from .codec.items import reading_stored
 from .read_ahead import ReadAhead
 from .wire import Mismatch
 
@@ -326,7 +327,7 @@ class Map(MutableMapping[str, V]):
         assert self._source is not None
         try:
             data = self._loads(self._stored[key] or "", "")
-            value: V = trust.run(trust.STORED, self._codec.decode, data, unknown)
+            value: V = trust.run(trust.STORED, reading_stored, self._codec.decode, data, unknown)
         except Mismatch as error:
             self._source.give_up(error.within(f"{self._place}[{key!r}]"))
         return value, value is data and type(data) in _IMMUTABLE

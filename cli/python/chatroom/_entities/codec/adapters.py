@@ -13,7 +13,8 @@ from ..wire import Mismatch, message
 from . import iterables, marks
 from .base import REFERENCE, Schema
 from .containers import in_order
-from .parts import keeping_items, layout_of, rewrite
+from .items import serializing
+from .parts import layout_of, rewrite
 
 DUMP_OPTIONS = {"by_alias": True, "round_trip": True, "warnings": False}
 # What pydantic writes in place of a secret.
@@ -71,7 +72,7 @@ def schema_of(adapter: Any) -> Schema:
 
 def dump(serializer: Any, value: Any, verbatim: Callable[[Any], Collection[str]] = lambda _: ()) -> Any:
     """Returns what pydantic writes, in a form that it reads, with marks. `verbatim` names such fields of a record."""
-    text = keeping_items(serializer.to_json, value, **DUMP_OPTIONS).decode()
+    text = serializing(serializer.to_json, value, **DUMP_OPTIONS).decode()
     visit = functools.partial(_readable, verbatim)
     return rewrite(value, json.loads(text), visit, leaf=str if _MASK in text else dict, is_written=True)
 

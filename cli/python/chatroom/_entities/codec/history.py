@@ -14,7 +14,8 @@ from typing import Any
 
 from . import received
 from .core_schemas import complete
-from .parts import Items, changed_fields, layout_of
+from .items import Items
+from .parts import changed_fields, layout_of
 from .scalars import SCALARS
 
 _set = object.__setattr__

@@ -9,7 +9,8 @@ from typing import Any
 
 from ..wire import Mismatch
 from .core_schemas import Node, classes_of, complete, core, map_children, nodes_of, rebuilding
-from .parts import Items, layout_of
+from .items import Items, listed
+from .parts import layout_of
 from .scalars import SCALARS
 
 # In the metadata of a node that was changed. Schemas share and copy their nodes.
@@ -49,7 +50,7 @@ def making_items(original: Node) -> Node:
 
 
 def _as_list(value: Any) -> Any:
-    return list(value) if isinstance(value, Iterable) else value
+    return listed(value) if isinstance(value, Iterable) else value
 
 
 def _as_list_if_collection(value: Any) -> Any:
@@ -59,7 +60,7 @@ def _as_list_if_collection(value: Any) -> Any:
 def _read_once(given: Any) -> Any:
     """Returns the input of a union with lists in place of its iterators, which the first member would use up."""
     if isinstance(given, Iterator) and not isinstance(given, (list, io.IOBase)):
-        return [_read_once(item) for item in given]
+        return [_read_once(item) for item in listed(given)]
     if type(given) is dict:
         return {key: _read_once(item) for key, item in given.items()}
     return type(given)(map(_read_once, given)) if type(given) in (list, tuple) else given
@@ -115,5 +116,5 @@ def drain(part: Any, seen: dict[int, object] | None = None) -> Any:
     elif isinstance(part, Iterator) and type(part).__module__ in _LAZY_MODULES:
         if getattr(part, "index", 0):
             raise Mismatch("expected a list, got pydantic's iterator, which has been read: call `list` on it first")
-        return Items(drain(item, seen) for item in part)
+        return Items(drain(item, seen) for item in listed(part))
     return part

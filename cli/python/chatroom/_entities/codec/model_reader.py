@@ -16,7 +16,8 @@ from . import changes, history, marks, trust
 from .adapters import DUMP_OPTIONS, checking, dump, pydantic
 from .base import Codec
 from .core_schemas import NO_HOOKS, core
-from .parts import changed_fields, difference, keeping_items, layout_of, rewrite
+from .items import serializing
+from .parts import changed_fields, difference, layout_of, rewrite
 from .scalars import SCALARS, Number
 from .validators import Skipped, Validators
 
@@ -167,7 +168,7 @@ class ModelReader:
     def _unconverted(self, value: Any, data: Any, validate: Callable[[Any], Any]) -> dict[str, Any]:
         """Returns the stored values of unmarked fields that validation has converted, and reports other changes."""
         try:
-            if keeping_items(value.__pydantic_serializer__.to_python, value, mode="json", **DUMP_OPTIONS) == data:
+            if serializing(value.__pydantic_serializer__.to_python, value, mode="json", **DUMP_OPTIONS) == data:
                 return {}
             written = _dump(value)
         except ValueError:

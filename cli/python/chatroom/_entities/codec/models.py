@@ -14,6 +14,7 @@ from ..wire import expected
 from . import changes, history, iterables, plain, received, trust
 from .adapters import adapter_for, checking, schema_of
 from .base import REFERENCE, Codec, Extra, Role, Schema, Schemas, Unknown
+from .items import validating
 from .model_reader import Bare, ModelReader
 from .model_writer import ModelWriter
 from .parts import difference, layout_of, parts_of, rewrite
@@ -53,7 +54,7 @@ class Model(Codec):
 
     def _decode(self, data: Any, unknown: Unknown) -> Any:
         read = self._reader.read_input if self._is_input else self._reader.read
-        value = read(data, is_open=unknown is not None)
+        value = validating(read, data, is_open=unknown is not None)
         if self._reader.validators.has_validators:
             received.note_read(self._hint, history.as_validated(value))
 

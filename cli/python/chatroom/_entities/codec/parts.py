@@ -3,57 +3,17 @@
 from __future__ import annotations
 
 import collections
-import contextvars
 import dataclasses
 import functools
-import weakref
-from collections.abc import Callable, Generator, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from datetime import datetime
 from typing import Any, NamedTuple
 
+from .items import Items
 from .scalars import SCALARS
 
 _SEQUENCES = (list, tuple, collections.deque)
 COLLECTIONS = (*_SEQUENCES, set, frozenset)
-_TAKEN: contextvars.ContextVar[list[tuple[Items, Any]]] = contextvars.ContextVar("taken")
-
-
-class Items(list[Any]):
-    """The value of a field that is annotated as `Iterable`. Programs may call `next` on it, as on pydantic's."""
-
-    @functools.cached_property
-    def _loops(self) -> weakref.WeakValueDictionary[bool, Generator[Any, None, None]]:
-        """The outermost running loops, by whether they are a serializer's. One may run within a handler's."""
-        return weakref.WeakValueDictionary()
-
-    def __iter__(self) -> Iterator[Any]:
-        loop = (item for item in super().__iter__())
-        self._loops.setdefault(_TAKEN.get(None) is not None, loop)
-        return loop
-
-    def __next__(self) -> Any:
-        """Advances the loop that is running over the items. Without one, removes the first item."""
-        if loop := self._loops.get(_TAKEN.get(None) is not None):
-            return next(loop)
-        if not self:
-            raise StopIteration
-        _TAKEN.get([]).append((self, self[0]))
-        return self.pop(0)
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        return Items, (self[:],)
-
-
-def keeping_items(serialize: Callable[..., Any], value: Any, **options: Any) -> Any:
-    """Runs a serializer, and puts back what it has taken with `next`, since a value is written more than once."""
-    taken: list[tuple[Items, Any]] = []
-    token = _TAKEN.set(taken)
-    try:
-        return serialize(value, **options)
-    finally:
-        _TAKEN.reset(token)
-        for items, item in reversed(taken):
-            items.insert(0, item)
 
 
 def kind_of(value: Any) -> type:
