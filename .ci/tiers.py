@@ -20,8 +20,8 @@ from steps import STEPS, Lane, Step, Tier
 from tests.runner import skips
 from tests.runner.execution import Job, Outcome, Running, interruptible
 
-# A step that takes this many seconds hangs. Those in the background may get little of a processor.
-TIME_LIMIT = 5400
+# A step that takes this many seconds hangs. On two cores, the sweeps hardly run until the other lanes are done.
+TIME_LIMIT = 3 * 3600
 NICENESS = {Lane.BUILDS: 12, Lane.SWEEPS: 19}
 ENVIRONMENT = {
     "CARGO_TERM_COLOR": "never",
