@@ -5,11 +5,10 @@ use crate::server::{
     Folder, Server, chatroom, files, folder, host, repeat_if_stalled, skipped, text, wait_for,
 };
 use serde_json::Value;
+use std::fs;
 use std::net::Ipv4Addr;
 use std::path::Path;
 use std::process::Command;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::{fs, thread};
 
 /// Where samples keep large files.
 const ARCHIVES: [&str; 2] = ["state.tar.xz", "files.tar.xz"];
@@ -139,28 +138,21 @@ pub(crate) fn number(value: &Value) -> u16 {
 }
 
 /// Calls `check` with a copy of each sample of a release, and returns their number.
-pub(crate) fn check_each(commit: &str, check: impl Fn(&Sample) + Sync) -> usize {
+pub(crate) fn check_each(commit: &str, check: impl Fn(&Sample)) -> usize {
     let all = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released");
     let mut folders = files(&all.join(commit));
     folders.retain(|path| path.is_dir() && !path.ends_with("programs"));
     let has_xz = Command::new("xz").arg("--version").output().is_ok();
-    let next = AtomicUsize::new(0);
-    let check_next = || {
-        while let Some(folder) = folders.get(next.fetch_add(1, Ordering::Relaxed)) {
-            if !has_xz && ARCHIVES.iter().any(|name| folder.join(name).exists()) {
-                skipped(&format!("the sample {}: it needs xz", folder.display()));
-                continue;
-            }
-            // The servers run with the timeouts that the sample names, and many steps ask once.
-            repeat_if_stalled(|| check(&Sample::new(folder)));
+    // One at a time, since the releases' tests already run side by side, and more servers would
+    // starve each other.
+    for folder in &folders {
+        if !has_xz && ARCHIVES.iter().any(|name| folder.join(name).exists()) {
+            skipped(&format!("the sample {}: it needs xz", folder.display()));
+            continue;
         }
-    };
-    // They spend most of the time waiting for elections.
-    thread::scope(|scope| {
-        for _ in 0..3 {
-            scope.spawn(check_next);
-        }
-    });
+        // The servers run with the timeouts that the sample names, and many steps ask once.
+        repeat_if_stalled(|| check(&Sample::new(folder)));
+    }
     folders.len()
 }
 

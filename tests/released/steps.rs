@@ -65,9 +65,10 @@ impl Sample {
     pub(crate) fn command(&self, arguments: &str) -> Command {
         let mut command = chatroom(&arguments.replace("127.0.0.1", &self.host.to_string()));
         command.current_dir(&*self.folder);
-        // For Python, and the package that the program unpacks for it.
+        // For Python, and the package that the program unpacks for it. The samples share that copy,
+        // so that it is compiled only once.
         command.env("PATH", env::var_os("PATH").unwrap_or_default());
-        command.env("XDG_CACHE_HOME", &*self.folder);
+        command.env("XDG_CACHE_HOME", env!("CARGO_TARGET_TMPDIR"));
         command
     }
 
