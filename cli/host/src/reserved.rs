@@ -13,8 +13,13 @@ pub(crate) const HEADER_LINE: &str = "protocol agents\n";
 
 /// The numbers of earlier releases, each with the version of its agents' messages. A recording
 /// contains both. Three releases share the first number, and their suffixes differ.
-pub(crate) const RELEASES: &[(&str, u32)] =
-    &[("0.1.0", 2), ("0.1.1", 3), ("0.1.2", 4), ("0.1.3", 5)];
+pub(crate) const RELEASES: &[(&str, u32)] = &[
+    ("0.1.0", 2),
+    ("0.1.1", 3),
+    ("0.1.2", 4),
+    ("0.1.3", 5),
+    ("0.1.4", 5),
+];
 
 /// Returns whether the header of a recording is that of a server with agents.
 #[must_use]
