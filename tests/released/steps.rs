@@ -17,6 +17,9 @@
 //! | `adopt SUBMISSION CASES VERDICTS SETTINGS` | nothing: it moves saved verdicts to this copy of the submission |
 //! | `rows FILE ROWS` | the CSV file has these rows, which may have more columns |
 //! | `table GRID VERSION` | all servers reach this version of the agents' table |
+//! | `counts ARGUMENTS STATUS WORD NUMBER` | the command exits with this status, and one line has both |
+//! | `start SERVER ARGUMENTS` | nothing: it starts a server |
+//! | `blocked PORT LINE SECONDS` | the transaction is not committed within this time |
 //! | `kill SERVER` | the server was still running |
 //! | `box ARGUMENTS [LINE, REPLY]…` | a box of GoOvid prints these replies at its terminal |
 
@@ -26,13 +29,14 @@ use crate::server::{
     skipped, text, wait_for,
 };
 use crate::{metrics_port, reply, wait_until_ready};
-use chatroom_kit::retry;
+use chatroom_kit::{connect, retry};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Write;
 use std::process::{Command, Stdio};
-use std::{env, fs};
+use std::time::Duration;
+use std::{env, fs, iter};
 
 /// Returns the number of replies, and the first 16 digits of their SHA-256.
 pub(crate) fn digest(replies: &[String]) -> String {
@@ -41,8 +45,8 @@ pub(crate) fn digest(replies: &[String]) -> String {
     format!("{} {}", replies.len(), text(&sum[..16]))
 }
 
-/// Runs a command. `wanted` has its exit status, and then parts of what it prints.
-fn check_output(command: &mut Command, wanted: &[Value], context: &str) {
+/// Returns what a command prints. `wanted` has its exit status, and then parts of that output.
+fn check_output(command: &mut Command, wanted: &[Value], context: &str) -> String {
     let output = command.output().unwrap();
     let printed = [text(&output.stdout), text(&output.stderr)].concat();
     let status = Some(number(&wanted[0]).into());
@@ -50,6 +54,7 @@ fn check_output(command: &mut Command, wanted: &[Value], context: &str) {
     for part in &wanted[1..] {
         assert!(printed.contains(&word(part)), "{context}: {printed}");
     }
+    printed
 }
 
 /// Returns whether a worker finds pydantic 2 in the environment of [`Sample::command`].
@@ -182,6 +187,27 @@ impl Sample {
                 // This awaits a whole split of shards, and not one reply.
                 retry(4 * TIMEOUT, is_reached).expect(context);
             }
+            "counts" => {
+                let mut command = self.command(&word(&step[1]));
+                let printed = check_output(&mut command, &fields[2..3], context);
+                let has_both = |line: &str| {
+                    let words: Vec<_> = line.split(|c: char| !c.is_alphanumeric()).collect();
+                    fields[3..].iter().all(|it| words.contains(&&*word(it)))
+                };
+                assert!(printed.lines().any(has_both), "{context}: {printed}");
+            }
+            "start" => {
+                let id = number(&step[1]);
+                servers.insert(id, self.start(id.into(), &word(&step[2])));
+            }
+            "blocked" => {
+                let socket = connect((self.host, number(&step[1])), TIMEOUT).unwrap();
+                let limit = Duration::from_secs(number(&step[3]).into());
+                let mut client = Master::new(socket, limit).unwrap();
+                client.send(&word(&step[2]));
+                let replies: Vec<_> = iter::from_fn(|| reply(&mut client)).collect();
+                assert!(!replies.contains(&"ack commit".into()), "{context}");
+            }
             "kill" => {
                 let mut server = servers.remove(&number(&step[1])).unwrap();
                 assert_eq!(server.end(Signal::KILL), None, "{context}");
@@ -271,4 +297,9 @@ fn stored_files_of_da9498a_open_whole() {
 #[test]
 fn stored_files_of_fa29899f_open_whole() {
     assert_eq!(check_each("fa29899f", check_with_processes), 7);
+}
+
+#[test]
+fn stored_files_of_0cb6e15a_open_whole() {
+    assert_eq!(check_each("0cb6e15a", check_with_processes), 5);
 }

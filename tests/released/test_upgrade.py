@@ -138,3 +138,7 @@ class TestFromFa29899f(TestFrom2b7bf95):
         """This release has the current format, so it must read what the new program has stored."""
         for number in range(3):
             self.grid.serve(number, self.old)
+
+
+class TestFrom0cb6e15a(TestFromFa29899f):
+    commit = "0cb6e15a"

@@ -28,7 +28,7 @@ SMOKE = {
     "entities/simulation": ["-k", "test_late_approval_pays_after_the_refund"],
     "lab/smol": [f"--case={case}" for case in LAB_CASES],
     "lab/std": [f"--case={case}" for case in LAB_CASES],
-    "released": ["stored_files_of_01babe3", "stored_files_of_fa29899f"],
+    "released": ["stored_files_of_01babe3", "stored_files_of_fa29899f", "stored_files_of_0cb6e15a"],
     "runner/ci": [],
     "runner/import_cycles": [],
     "runner/layers": [],
