@@ -5,16 +5,10 @@
 //! node takes bytes and timestamps as input, and produces bytes and actions. It does no I/O, and
 //! uses no clock, threads or entropy.
 //!
-//! A *grid* is a cluster of servers. A *link* is the connection between two of them, and a
-//! *session* lasts from the moment a link identifies its peer until the link closes. An
-//! *incarnation* is one run of a server, from a start to its exit. The *driver* is the code that
-//! performs I/O for a node: a runtime or a simulator.
+//! **To write and test a protocol, start with the crate `chatroom-simulation`.** It re-exports what
+//! you need from this crate, and its front page has a whole protocol with a test.
 //!
-//! A *volume* is a log or snapshot on disk, to which a protocol writes numbered records. A *frame*
-//! is a message that is prefixed with its length instead of ending in a newline. A client needs one
-//! of a limited number of *connection slots* to be served. In public names, *master* means client
-//! and *text* means message. The *labs* are the course assignments from which Chatroom grew.
-//!
+//! # Example
 //! This example implements a counter. A client's `add` increments it on every server that is up,
 //! and `get` returns the total.
 //!
@@ -85,6 +79,17 @@
 //! assert_eq!(server.pending(client, 0), b"sum 2\n");
 //! # Ok::<(), ConfigError>(())
 //! ```
+//!
+//! # Terms
+//! A *grid* is a cluster of servers. A *link* is the connection between two of them, and a
+//! *session* lasts from the moment a link identifies its peer until the link closes. An
+//! *incarnation* is one run of a server, from a start to its exit. The *driver* is the code that
+//! performs I/O for a node: a runtime or a simulator.
+//!
+//! A *volume* is a log or snapshot on disk, to which a protocol writes numbered records. A *frame*
+//! is a message that is prefixed with its length instead of ending in a newline. A client needs one
+//! of a limited number of *connection slots* to be served. In public names, *master* means client
+//! and *text* means message. The *labs* are the course assignments from which Chatroom grew.
 //!
 //! # Time
 //! An [`Instant`](chatroom_machine::Instant) is a number of microseconds since an origin that the

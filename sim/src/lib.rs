@@ -1,5 +1,9 @@
 //! A deterministic simulator of networks, hosts and disks for sans-IO protocols.
 //!
+//! **To test a protocol, start with the crate `chatroom-simulation`.** It supplies the servers,
+//! clients and faults, so you write only the requests and the properties. This crate is the engine
+//! below it, which you need for other kinds of servers, clients or faults.
+//!
 //! A [`Plan`](plan::Plan) lists what happens to a *grid*, or cluster, of hosts (starts, crashes,
 //! pauses, clock errors, partitions, delays, resets, slow readers) and what external clients send.
 //! The [`Engine`](engine::Engine) executes the plan with the machines of a
@@ -11,35 +15,9 @@
 //! the choice ([`random`]). A failing seed can therefore be replayed, [shrunk](shrink) and
 //! [drawn](trace). A [`sweep`] runs many seeds.
 //!
-//! This crate uses the following terms:
+//! # Example
 //!
-//! - A *host* is a simulated computer, and a *link* is a simulated TCP connection.
-//! - An *incarnation* is one server process on a host, from its start to its exit.
-//! - A *machine* is a server's sans-IO state machine. The *world* creates a machine for each
-//!   incarnation, and the simulator acts as its *driver*, performing all of its I/O.
-//! - A *volume* is one of a machine's logs or snapshots on disk. A *commit* writes and syncs a
-//!   batch of records.
-//! - A *change* is one scheduled fault, repair or client action in a plan. A *note* is a key-value
-//!   setting in a plan. The *heal* is the time at which all faults end.
-//! - A *subject* is the system under test: a world, a plan generator and a checker. Items named
-//!   `Judge` or `judge` are checkers, or run one.
-//! - The *shrinker* minimises a failing plan, and the *explorer* is a model checker that tries all
-//!   orders of events.
-//!
-//! # Putting a protocol on the simulator
-//!
-//! 1. Implement [`Machine`](chatroom_machine::Machine) for the protocol's state machine. The
-//!    runtimes use the same trait.
-//! 2. Implement [`World`](engine::World): it creates the machine of each incarnation of a host, and
-//!    maps dialled addresses to hosts. Listeners are defined by the machine; clients name the one
-//!    they connect to.
-//! 3. Write an [`Observer`](observer::Observer) for each property. It sees all connections, the
-//!    events of every machine, every byte, and why each connection ended. It can inspect the
-//!    machines, and ends the run with a [`Violation`](observer::Violation). A pair of observers is
-//!    an observer. Use [`Sometimes`](sometimes::Sometimes) to count the cases that a check depends
-//!    on. [`linearizability`] has a ready-made observer, which needs only a sequential model.
-//! 4. Write a generator that maps seeds to plans, drawing from [`Choice`](random::Choice). Any list
-//!    of changes is a valid plan, so the generator need not keep track of the grid's state.
+//! A server counts the bytes that it receives, and an observer checks the count.
 //!
 //! ```
 //! use chatroom_machine::*;
@@ -155,6 +133,36 @@
 //! # // A plan is text as well.
 //! # assert_eq!(Plan::parse(plan.to_string().as_bytes()), Ok(plan));
 //! ```
+//!
+//! # Putting a protocol on the simulator
+//!
+//! 1. Implement [`Machine`](chatroom_machine::Machine) for the protocol's state machine. The
+//!    runtimes use the same trait.
+//! 2. Implement [`World`](engine::World): it creates the machine of each incarnation of a host, and
+//!    maps dialled addresses to hosts. Listeners are defined by the machine; clients name the one
+//!    they connect to.
+//! 3. Write an [`Observer`](observer::Observer) for each property. It sees all connections, the
+//!    events of every machine, every byte, and why each connection ended. It can inspect the
+//!    machines, and ends the run with a [`Violation`](observer::Violation). A pair of observers is
+//!    an observer. Use [`Sometimes`](sometimes::Sometimes) to count the cases that a check depends
+//!    on. [`linearizability`] has a ready-made observer, which needs only a sequential model.
+//! 4. Write a generator that maps seeds to plans, drawing from [`Choice`](random::Choice). Any list
+//!    of changes is a valid plan, so the generator need not keep track of the grid's state.
+//!
+//! # Terms
+//!
+//! - A *host* is a simulated computer, and a *link* is a simulated TCP connection.
+//! - An *incarnation* is one server process on a host, from its start to its exit.
+//! - A *machine* is a server's sans-IO state machine. The *world* creates a machine for each
+//!   incarnation, and the simulator acts as its *driver*, performing all of its I/O.
+//! - A *volume* is one of a machine's logs or snapshots on disk. A *commit* writes and syncs a
+//!   batch of records.
+//! - A *change* is one scheduled fault, repair or client action in a plan. A *note* is a key-value
+//!   setting in a plan. The *heal* is the time at which all faults end.
+//! - A *subject* is the system under test: a world, a plan generator and a checker. Items named
+//!   `Judge` or `judge` are checkers, or run one.
+//! - The *shrinker* minimises a failing plan, and the *explorer* is a model checker that tries all
+//!   orders of events.
 //!
 //! # What the network does
 //!
