@@ -42,7 +42,8 @@ pub(super) fn from_flags(flags: Flags) -> Simulation<Counter> {
 
 #[test]
 fn the_counter_passes_in_every_profile() {
-    for profile in chatroom_cli::simulation::Profile::ALL {
+    use chatroom_cli::simulation::Profile;
+    for profile in Profile::ALL {
         simulation(None).assert_passes(profile, 0..10);
     }
 }

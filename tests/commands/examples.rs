@@ -264,6 +264,8 @@ fn the_guides_to_protocols_quote_real_code() {
         include_str!("../../sim/simulation/tests/maximum.rs"),
         include_str!("../../sim/src/strategy.rs"),
     );
+    // chatroom-simulation re-exports this module, and tests/manual/guides.py compiles the import.
+    let code = code.replace("chatroom_sim::strategy", "chatroom_simulation::strategy");
     let code = words(&code.replace("//!", ""));
     let pages = concat!(
         include_str!("../../docs/services/own-protocol.md"),
