@@ -41,8 +41,8 @@ def changes(old: str, new: str) -> dict[Path, str]:
     number = re.escape(old) + r"\b"
     renumber = rf"\g<1>{new}"
     texts = replaced(ROOT / "Cargo.toml", rf'^((?:chatroom-.*)?version = "=?){number}', renumber)
-    for lock in "Cargo.lock", "examples/tikv-raft/Cargo.lock", "tools/fuzz/Cargo.lock":
-        texts |= replaced(ROOT / lock, rf'^(name = "chatroom.*"\nversion = "){number}', renumber)
+    for folder in ".", "examples/tikv-raft", "tools/bench/simulators", "tools/fuzz":
+        texts |= replaced(ROOT / folder / "Cargo.lock", rf'^(name = "chatroom.*"\nversion = "){number}', renumber)
 
     image = rf"((?:chatroom[\w-]*|shop):){number}"
     for path in [ROOT / "docs/operating/containers.md", *ROOT.glob("docs/deploy/**/*")]:
