@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Checks that the documentation shows what its commands print, and that the pages that the code names exist.
 
-    python3 tests/manual/docs.py [--write] [--long] [--static] [PAGE...]
+    python3 tests/manual/docs.py [--write] [--long] [--static] [--compiling skip|only] [PAGE...]
 
 Runs every `chatroom sim` and `./counter sim` command in the code blocks of the manual, and
 compares its output with the lines below it. A line `…` stands for any lines. Commands can read the plans on their page
@@ -14,8 +14,9 @@ the checkout. A block whose first line is a comment with a file name is that fil
 After `chatroom run ... &`, the shell waits for the line `ready:` in order to compare it, and the log on standard
 error is not compared.
 
-The program is target/release/chatroom, or $CHATROOM_TEST_BINARY. The examples are those that
-`tests/run.py --servers` has built.
+The program is target/release/chatroom, or $CHATROOM_TEST_BINARY. The examples and the workspace's other programs are
+those that `tests/run.py --gate` has built. --compiling selects by whether a page compiles a crate of its own, which
+takes minutes.
 """
 import argparse
 import difflib
@@ -47,6 +48,7 @@ grep ^ready: {folder}/ready || cat {folder}/log"""
 # The tests have built the examples, and in another profile cargo would compile the whole program again.
 BUILD_EXAMPLE = re.compile(r"cargo build -q --example (\w+)")
 RUN_EXAMPLE = re.compile(r"^cargo run -q --example ")
+RUN_PACKAGE = re.compile(r"^cargo run -p ")
 MARK = "-- the output of a command ends --"
 # How long a sweep or an exploration takes differs from run to run, and so may how often a command is sent.
 # Lock tokens count from the time of day.
@@ -97,6 +99,7 @@ def run_session(page):
                 command = START.format(command=application[1], folder=folder) if application else line[2:]
                 command = BUILD_EXAMPLE.sub(r"ls target/debug/examples/\1 >/dev/null", command)
                 command = RUN_EXAMPLE.sub("../chatroom/target/debug/examples/", command)
+                command = RUN_PACKAGE.sub("../chatroom/target/debug/", command)
                 script += [command, "echo '%s'" % MARK]
     environment = dict(os.environ, CARGO_TARGET_DIR=os.path.join(ROOT, "target/outside"), CARGO_TERM_COLOR="never",
                        PYTHONPATH=os.path.join(ROOT, "cli/python"))
@@ -134,6 +137,7 @@ def main():
     parser.add_argument("--write", action="store_true")
     parser.add_argument("--long", action="store_true")
     parser.add_argument("--static", action="store_true")
+    parser.add_argument("--compiling", choices=["skip", "only"])
     parser.add_argument("pages", nargs="*", metavar="PAGE", help="run only the commands of these, as in README.md")
     options = parser.parse_args()
     faults = [] if options.pages else list(static.faults())
@@ -143,6 +147,8 @@ def main():
     for name in options.pages or static.pages():
         with open(name, encoding="utf-8") as file:
             old = file.read()
+        if options.compiling == ("skip" if "# Cargo.toml\n" in old else "only"):
+            continue
         for text, plan in PLAN.findall(old):
             with open(plan, "w", encoding="utf-8") as file:
                 file.write(text)

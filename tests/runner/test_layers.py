@@ -37,6 +37,11 @@ class Layers(unittest.TestCase):
     def test_the_first_run_builds_only_the_chat(self):
         self.assertEqual(built_for("chat-server")[0], HOST | {"chat", "chat-server"})
 
+    def test_the_first_simulation_and_raft_build_no_agents(self):
+        command_line = built_for("cli")[0]
+        self.assertEqual(built_for("raft")[0], command_line | {"raft"})
+        self.assertEqual(built_for("chat-sim")[0], command_line | CLASSIC | {"chat-sim"})
+
     def test_the_classic_worlds_and_their_tests_need_no_agents(self):
         self.assertEqual(built_for("classic-worlds", "normal,build,dev")[0], SIMULATION - {"simulation"} | CLASSIC)
 

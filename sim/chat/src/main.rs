@@ -1,0 +1,33 @@
+//! `chatroom sim` for the chat alone, so that a first simulation does not wait for the whole program.
+
+use chatroom_classic_worlds::chat::{ChatServers, server};
+use chatroom_cli::output::exit_with;
+use chatroom_cli::sim::{Replay, Run, Shrink, Trace};
+use chatroom_cli::sweep::SweepSeeds;
+use clap::Parser;
+use std::process::ExitCode;
+
+/// How the commands that a report suggests begin.
+const PROGRAM: &str = "cargo run -p chatroom-chat-sim";
+
+/// Simulate the chat from random seeds or a saved plan.
+#[derive(Parser)]
+enum Command {
+    Run(Run),
+    Sweep(SweepSeeds),
+    Replay(Replay),
+    Shrink(Shrink),
+    Trace(Trace),
+}
+
+fn main() -> ExitCode {
+    let servers = ChatServers::new(server);
+    let result = match Command::try_parse().unwrap_or_else(|error| exit_with(&error)) {
+        Command::Run(command) => command.run(&servers, PROGRAM),
+        Command::Sweep(command) => command.run(&servers, PROGRAM),
+        Command::Replay(command) => command.run(&servers, PROGRAM),
+        Command::Shrink(command) => command.run(&servers, PROGRAM),
+        Command::Trace(command) => command.run(&servers, PROGRAM),
+    };
+    result.unwrap_or_else(|failure| failure.report())
+}
