@@ -1,6 +1,7 @@
 """What cargo selects in the repository's root."""
 
 import json
+import re
 import subprocess
 import unittest
 from pathlib import Path
@@ -21,6 +22,14 @@ class DefaultMembers(unittest.TestCase):
     def test_cargo_test_selects_every_published_crate(self):
         published = [each["name"] for each in self.packages if each["publish"] != []]
         self.assertCountEqual([each["name"] for each in self.selected], published)
+
+    def test_each_published_crate_is_offered_to_users_or_says_that_it_is_internal(self):
+        table = re.search(r"## Which crates to use(.*?)\n## ", (ROOT / "docs/start/concepts.md").read_text(), re.DOTALL)
+        for package in self.selected:
+            front_page = Path(package["manifest_path"]).with_name("src").joinpath("lib.rs").read_text()
+            # .ci/semver looks for the same words.
+            is_internal = "**This crate is internal.**" in front_page
+            self.assertNotEqual(f"`{package['name']}`" in table[1], is_internal, package["name"])
 
     def test_cargo_run_finds_one_program(self):
         targets = [target for each in self.selected for target in each["targets"]]

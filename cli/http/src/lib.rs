@@ -1,5 +1,8 @@
 //! The HTTP gateway of entities, which are small durable states with a type and a key.
 //!
+//! **This crate is internal.** What it gains from version 0.1.5 on is not offered to users, and may
+//! change in any release. What earlier releases have offered stays.
+//!
 //! `POST /Type/key/handler` calls a handler, and `GET /Type/key/events` streams an entity's events.
 //! docs/reference/http.md has all routes.
 //! One thread serves all HTTP connections and one connection to a server, so requests that arrive

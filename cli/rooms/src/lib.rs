@@ -1,5 +1,8 @@
 //! Users and chat rooms, as a client-side convention on top of a grid of chat servers.
 //!
+//! **This crate is internal.** What it gains from version 0.1.5 on is not offered to users, and may
+//! change in any release. What earlier releases have offered stays.
+//!
 //! A broadcast that does not have the form of a person's message counts as sent by a *program*.
 //!
 //! Servers broadcast opaque lines of text and have no notion of people. Clients encode each action

@@ -2,6 +2,9 @@
 //! the user can inject faults into servers and links; it can run elsewhere; or it can be a past
 //! run, from recordings or the trace of a simulation.
 //!
+//! **This crate is internal.** What it gains from version 0.1.5 on is not offered to users, and may
+//! change in any release. What earlier releases have offered stays.
+//!
 //! [`chatroom_agents`] defines the terms for agents, such as shards and buckets.
 //!
 //! One thread runs the relays between the servers, the connections to the servers, and the web

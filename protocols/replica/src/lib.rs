@@ -2,6 +2,9 @@
 //! `chatroom-paxos` runs one replica group, and `chatroom-agents` runs many. Each has its own
 //! messages and files, and both take their rules from this crate, which does no I/O.
 //!
+//! **This crate is internal.** What it gains from version 0.1.5 on is not offered to users, and may
+//! change in any release. What earlier releases have offered stays.
+//!
 //! A service implements [`StateMachine`]. The hidden modules serve only those two *hosts*, the
 //! key-value store and the command lines, which depend on this crate's exact version.
 //!

@@ -1,5 +1,8 @@
 //! Simulation tests of the chat and the classic protocols for [`chatroom_sim`].
 //!
+//! **This crate is internal.** What it gains from version 0.1.5 on is not offered to users, and may
+//! change in any release. What earlier releases have offered stays.
+//!
 //! Each protocol has a *world*, which creates its servers; a generator of *plans*, which are
 //! schedules of faults and client requests; and a checker of its properties, named `Judge`.
 //!

@@ -1,6 +1,9 @@
 //! `chatroom sim`: simulates grids of servers, for every protocol. It is a separate
 //! crate, so that the simulators are compiled with optimizations, and only once for the program and
 //! its tests.
+//!
+//! **This crate is internal.** What it gains from version 0.1.5 on is not offered to users, and may
+//! change in any release. What earlier releases have offered stays.
 #![forbid(unsafe_code)]
 #![deny(missing_docs)]
 // The print macros panic when nobody reads the output, so everything is printed through `output`.
