@@ -16,4 +16,4 @@ jobs:
   gate:
     uses: ./.github/workflows/tier.yml
     with:
-      script: .ci/run
+      command: .ci/run

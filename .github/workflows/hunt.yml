@@ -10,7 +10,12 @@ permissions:
 
 jobs:
   hunt:
+    # The whole hunt needs about 280 minutes of CPU time, which two cores may not finish within a step's time limit.
+    # Each part draws its own first seed.
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [1, 2, 3, 4]
     uses: ./.github/workflows/tier.yml
     with:
-      script: .ci/release
-      steps: hunt
+      command: PERCENT=25 .ci/release hunt

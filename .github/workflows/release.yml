@@ -12,4 +12,4 @@ jobs:
   release:
     uses: ./.github/workflows/tier.yml
     with:
-      script: .ci/release
+      command: .ci/release

@@ -4,19 +4,16 @@ name: Tier
 on:
   workflow_call:
     inputs:
-      script:
-        description: The tier's script
+      command:
+        description: The command that runs a tier, or some of its steps
         type: string
         required: true
-      steps:
-        description: The steps to run; by default the tier's usual ones
-        type: string
-        default: ""
 
 jobs:
   run:
     runs-on: ubuntu-24.04
-    timeout-minutes: 240
+    # The most that GitHub allows. A step that hangs is ended earlier by .ci/tiers.py.
+    timeout-minutes: 360
     # The steps use Debian's package names. Rust is pinned, since each release adds lints.
     container:
       image: rust:1.95-bookworm
@@ -47,12 +44,24 @@ jobs:
           setting=/proc/sys/kernel/apparmor_restrict_unprivileged_userns
           if [ -e "$setting" ]; then echo 0 > "$setting"; fi
       - name: Install Python 2.7 for the lab's tools
-        if: inputs.script == '.ci/release'
+        if: startsWith(inputs.command, '.ci/release')
         run: |
           micromamba create --quiet --yes --prefix /opt/python2 --channel conda-forge python=2.7
           ln -s /opt/python2/bin/python2.7 /usr/local/bin
-      - name: Run ${{ inputs.script }}
+      # Only cargo's own files: ./process and the tests would take a program from another commit for current.
+      - uses: actions/cache@v4
+        with:
+          path: |
+            /usr/local/cargo/registry
+            target/*/.fingerprint
+            target/*/build
+            target/*/deps
+            target/beside/debug/.fingerprint
+            target/beside/debug/build
+            target/beside/debug/deps
+          key: ${{ github.workflow }}-rust-1.95-${{ hashFiles('Cargo.lock', 'Cargo.toml') }}
+          restore-keys: ${{ github.workflow }}-rust-1.95-
+      - name: Run ${{ inputs.command }}
         env:
-          SCRIPT: ${{ inputs.script }}
-          STEPS: ${{ inputs.steps }}
-        run: echo "$STEPS" | xargs "$SCRIPT" --keep-going
+          COMMAND: ${{ inputs.command }}
+        run: bash -c "$COMMAND --keep-going"
