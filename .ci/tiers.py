@@ -148,12 +148,15 @@ def state_in_memory() -> Iterator[None]:
             state.unlink()
 
 
-def verdict(outcome: Outcome) -> str:
-    times = f"{outcome.seconds:5.0f} s ({outcome.processor_time:4.0f} s of processor time)  {outcome.name}"
+def row(name: str, seconds: float, processor_time: float, result: str) -> str:
+    return f"{name:18}{seconds:9.0f}{processor_time:9.0f}  {result}".rstrip()
+
+
+def result(outcome: Outcome) -> str:
     if outcome.failure:
-        return f"FAILED {times}: {outcome.failure}"
+        return f"FAILED: {outcome.failure}"
     skipped = len(skips.skipped(outcome.output))
-    return f"passed {times} ({skipped} skipped)" if skipped else f"passed {times}"
+    return f"passed ({skipped} skipped)" if skipped else "passed"
 
 
 def summarize(outcomes: list[Outcome], seconds: float) -> None:
@@ -161,7 +164,10 @@ def summarize(outcomes: list[Outcome], seconds: float) -> None:
     for outcome in failures:
         print(f"\n== the last lines of {outcome.name}")
         print(*(line[:300] for line in outcome.output.splitlines()[-60:]), sep="\n")
-    print(f"\n== {seconds:.0f} s in all", *map(verdict, outcomes), sep="\n")
+    print(f"\n{'step':18}{'wall, s':>9}{'CPU, s':>9}  result")
+    for outcome in outcomes:
+        print(row(outcome.name, outcome.seconds, outcome.processor_time, result(outcome)))
+    print(row("in all", seconds, sum(outcome.processor_time for outcome in outcomes), ""))
     print(f"\n{len(outcomes) - len(failures)} passed, {len(failures)} failed")
 
 
@@ -189,7 +195,8 @@ def main() -> int:
     outcomes = []
     with tempfile.TemporaryDirectory() as os.environ["CI_SCRATCH"], state_in_memory():
         for outcome in run(steps, keep_going=keep_going):
-            print(f"\n== the output of {outcome.name}\n{outcome.output}== {verdict(outcome)}\n", flush=True)
+            print(f"\n== the output of {outcome.name}\n{outcome.output}", end="")
+            print(f"== {outcome.name}, after {outcome.seconds:.0f} s: {result(outcome)}\n", flush=True)
             outcomes.append(outcome)
     summarize(outcomes, time.monotonic() - begin)
     return int(any(outcome.failure for outcome in outcomes))
