@@ -47,6 +47,8 @@ MAIN, SIDE, BUILDS, SWEEPS, ALONE = Lane
 
 PYTHON = "target/python/bin/python"
 PROGRAM = "CHATROOM_TEST_BINARY=$PWD/target/release/chatroom"
+# The gate has no release build. It uses the program that the README's test command has built.
+TESTED = "export CHATROOM_TEST_BINARY=$PWD/target/debug/chatroom LAB_BINARY=$PWD/target/debug/chatroom"
 PIP = "-m pip install --quiet --no-compile"
 TEST_TOOLS = "openssl xz-utils iproute2 curl wrk"
 BROWSER = "chromium chromium-driver"
@@ -54,7 +56,6 @@ BROWSER = "chromium chromium-driver"
 BESIDE = "CARGO_TARGET_DIR=$PWD/target/beside"
 # Each target runs for seconds, and would take longer than that to optimise fully.
 FUZZ = f"{BESIDE} CARGO_PROFILE_RELEASE_OPT_LEVEL=1 tools/fuzz/smoke.sh"
-STOP_SWEEPS = "$CI_SCRATCH/stop-sweeps"
 
 STEPS = [
     # Only what the tests need, so that it is ready when the first build is. Older versions of pip lack --group.
@@ -69,27 +70,23 @@ STEPS = [
     Step("python-tools", GATE, BUILDS, f"python3 {PIP} --group dev", needs="python"),
     Step("fmt", GATE, BUILDS, "cargo fmt --all --check"),
     Step("lint", GATE, BUILDS, ".ci/lint", needs="python-tools", packages="shellcheck npm"),
-    # Other steps run these tests with unittest, and the release tier runs them with pytest.
-    Step("collect", GATE, BUILDS, "pytest --collect-only -qq", needs="python-tools"),
-
-    # The programs that all further steps share.
-    Step("build", GATE, MAIN, "./build --chat; ./build"),
-    Step("servers", GATE, MAIN, f"{PROGRAM} python3 tests/run.py --servers",
-         needs="build python", packages=TEST_TOOLS),
-    Step("lab", GATE, SIDE, "python3 -m unittest discover -v tests/lab", needs="build python", packages="iproute2"),
-    Step("lab-cases", GATE, SIDE, ".ci/lab-cases", needs="build"),
-    Step("site", GATE, SIDE, "mkdocs build --strict", needs="build python-tools"),
-    Step("released-build", GATE, BUILDS, ".ci/released build"),
     # Builds of the workspace leave out the chat's own server, and the host without TLS.
     Step("clippy", GATE, BUILDS,
          f"export {BESIDE}; cargo clippy --workspace --all-targets --locked -- -D warnings; "
          "cargo clippy -p chatroom-chat-server --features program --locked -- -D warnings"),
-    Step("released", GATE, MAIN, ".ci/released", needs="build python released-build", packages="iproute2 curl"),
-    Step("docs", GATE, MAIN, "python3 tests/manual/docs.py", needs="servers", packages="curl jq"),
-    Step("seeds", GATE, SWEEPS, ".ci/sweeps fresh", needs="build"),
 
+    Step("servers", GATE, MAIN, "python3 tests/run.py --gate", needs="tests python", packages=TEST_TOOLS),
+    Step("docs", GATE, MAIN, f"{TESTED}; python3 tests/manual/docs.py --compiling skip",
+         needs="servers python", packages="curl jq"),
+    Step("lab-cases", GATE, MAIN, f"{TESTED}; .ci/lab-cases std", needs="tests"),
+    Step("site", GATE, SIDE, f"{TESTED}; mkdocs build --strict", needs="tests python-tools"),
+    Step("seeds", GATE, SWEEPS, f"{TESTED}; .ci/sweeps fresh", needs="tests"),
+
+    # The programs that the further steps share.
+    Step("build", RELEASE, MAIN, "./build --chat; ./build"),
     Step("suites-build", RELEASE, BUILDS, "cargo test --workspace --locked --quiet --no-run"),
     Step("earlier-releases", RELEASE, BUILDS, ".ci/last-release"),
+    Step("released-build", RELEASE, BUILDS, ".ci/released build"),
     Step("images", RELEASE, BUILDS, ".ci/images", needs="python-tools", packages="buildah debootstrap"),
     Step("sweeps", RELEASE, SWEEPS, ".ci/sweeps", needs="build"),
     # A change to a protocol or the generator redraws all runs, so the limits leave room for chance.
@@ -111,6 +108,7 @@ STEPS = [
          packages="iproute2 openssl"),
     Step("go-live", RELEASE, MAIN, "tests/deploy/go_live.py; tests/deploy/one_host.py", needs="build",
          packages="systemd nginx prometheus prometheus-blackbox-exporter python3-venv iproute2 openssl curl"),
+    Step("lab-cases-smol", RELEASE, MAIN, ".ci/lab-cases smol", needs="build"),
     Step("python2", RELEASE, MAIN, ".ci/python2", needs="build", packages="iproute2"),
     Step("pythons", RELEASE, MAIN, f"{PROGRAM} .ci/pythons", needs="build python"),
     # An environment of its own, since schemathesis would also be a plugin of pytest.
@@ -122,10 +120,16 @@ STEPS = [
     Step("people", RELEASE, MAIN, "tests/load/people.py 30",
          needs="build", packages=f"irssi weechat-headless weechat-plugins tmux {BROWSER}"),
 
-    # The slow tests and mixed versions. The others run again, with new cases and on a program with debug assertions.
-    Step("all-tests", RELEASE, MAIN, "REQUIRE_RELEASES=1 python3 tests/run.py --all",
+    # All tests in Rust, with new cases, the slow ones and mixed versions.
+    Step("all-tests", RELEASE, MAIN, f"REQUIRE_RELEASES=1 {PROGRAM} python3 tests/run.py --all --rust",
          needs="build python suites-build earlier-releases", packages=f"{TEST_TOOLS} prometheus"),
-    Step("pytest", RELEASE, MAIN, f"{PROGRAM} pytest", needs="build python suites-build", packages=TEST_TOOLS),
+    # All tests in Python, except those without servers, which `pythons` runs.
+    Step("pytest", RELEASE, MAIN,
+         f"pytest --collect-only -qq; REQUIRE_RELEASES=1 {PROGRAM} pytest --ignore-glob='*/test_entity_*.py'",
+         needs="build python suites-build earlier-releases", packages=TEST_TOOLS),
+    Step("released", RELEASE, MAIN, ".ci/released", needs="build python released-build", packages="iproute2 curl"),
+    Step("docs-compiling", RELEASE, MAIN, "python3 tests/manual/docs.py --compiling only",
+         needs="build suites-build", packages="curl jq"),
     Step("long", RELEASE, MAIN, ".ci/long", needs="build earlier-releases", packages="iproute2"),
     Step("export", RELEASE, MAIN, f"{PROGRAM} python3 tests/entities/large_export.py 1000000",
          needs="build", packages="time"),
@@ -142,14 +146,18 @@ STEPS = [
          f"{BESIDE} cargo test -p chatroom-sim --features proptest --locked --doc strategy"),
     Step("semver", RELEASE, BUILDS, f".ci/tool cargo-semver-checks@0.51.0; {BESIDE} .ci/semver"),
     Step("outside", RELEASE, BUILDS, ".ci/outside"),
-    # The gate's transcripts and programs use other builds in place of these.
-    Step("as-written", RELEASE, BUILDS, f"{BESIDE} cargo build -q --example shop; .ci/released scripts"),
+    # The transcripts use other builds in place of these, in which all packages share their features.
+    Step("as-written", RELEASE, BUILDS,
+         f"export {BESIDE}; cargo check -q --example shop; cargo check -q --example raft; "
+         "cargo check -q -p chatroom-chat-sim; cargo check -q -p chatroom-raft"),
     Step("least-rust", RELEASE, BUILDS, f"{BESIDE} .ci/least-rust"),
     # The program as the server image has it.
     Step("server-only", RELEASE, BUILDS,
          f"{BESIDE} cargo clippy -p chatroom --no-default-features --features=_server-only --locked -- -D warnings; "
          f"{BESIDE} cargo check --no-default-features --features=_server-only --locked"),
-    # A crate outside the workspace, which the other steps do not see.
+    # Crates outside the workspace, which the other steps do not see.
+    Step("simulators", RELEASE, BUILDS,
+         f"export {BESIDE}; cd tools/bench/simulators; cargo fmt --check; cargo clippy --locked -- -D warnings"),
     Step("tikv-raft", RELEASE, BUILDS,
          f"export {BESIDE}; cd examples/tikv-raft; cargo fmt --check; "
          "cargo clippy --all-targets --locked -- -D warnings; cargo test --locked"),
@@ -164,10 +172,6 @@ STEPS = [
     Step("install", RELEASE, MAIN, "python3 tests/deploy/install.py",
          needs="build cargo-deb", packages="dpkg-dev iproute2 xz-utils"),
     Step("platforms", RELEASE, MAIN, f"{BESIDE} .ci/platforms", needs="platforms-build"),
-
-    # Further seeds, for as long as the main lane is busy.
-    Step("more-sweeps", RELEASE, SWEEPS, f'.ci/sweeps rest "{STOP_SWEEPS}"', needs="build"),
-    Step("stop-sweeps", RELEASE, MAIN, f'touch "{STOP_SWEEPS}"'),
 
     # Grids whose ports the system may also assign to dials.
     Step("ports", RELEASE, ALONE,

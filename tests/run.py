@@ -1,13 +1,13 @@
 #!/usr/bin/env python3
 """Builds and runs the tests.
 
-    python3 tests/run.py [--core | --servers | --long | --all] [--verbose] [WORD...]
+    python3 tests/run.py [--core | --gate | --servers | --long | --all] [--rust] [--verbose] [WORD...]
 
 By default these are the unit, documentation and property tests, stored samples, the simulator's saved plans and
-pinned seeds, and a few smoke tests on real processes. --servers runs the other tests on real servers, --long those
-marked `#[ignore]` for being slow, and --all everything. --core tests only the core, the chat, the runtimes, the
-simulator and the chat lab. runner/suites.py says what belongs where. With --core or a WORD, only what the chosen
-suites need is built.
+pinned seeds, and a few smoke tests on real processes. --servers runs the other tests on real servers, --gate a few of
+those, --long those marked `#[ignore]` for being slow, and --all everything. --core tests only the core, the chat, the
+runtimes, the simulator and the chat lab. runner/suites.py says what belongs where. With --core or a WORD, only what
+the chosen suites need is built.
 
 Suites run side by side, since many wait for servers. What a suite prints is shown if it fails. With CI=true,
 a suite also fails if it skips a test, unless runner/skips.py allows that.
@@ -48,9 +48,12 @@ def parse_options() -> argparse.Namespace:
                        help="build and test only the core, the chat, both runtimes, the simulator and the chat lab")
     tiers.add_argument("--servers", dest="tier", action="store_const", const=Tier.SERVERS,
                        help="run only the tests on real servers, with the default's build")
+    tiers.add_argument("--gate", dest="tier", action="store_const", const=Tier.GATE,
+                       help="run only the part of --servers that the gate has time for")
     tiers.add_argument("--long", dest="tier", action="store_const", const=Tier.LONG,
                        help="run only the slow Rust tests, which are marked #[ignore]")
     parser.set_defaults(tier=Tier.DEFAULT)
+    parser.add_argument("--rust", action="store_true", help="run only the test programs in Rust")
     parser.add_argument("--time-limit", metavar="SECONDS", type=float,
                         help=f"how long each suite may take (default: {TIME_LIMIT}, or {SLOW_TIME_LIMIT} with the "
                              "slow tests)")
@@ -68,7 +71,7 @@ def main() -> int:
             names = report.paragraph("The suites are:", sorted(suite.name for suite in suites))
             print(f"error: no suite has {word!r} in its name\n{names}", file=sys.stderr)
             return 2
-    chosen = choose(suites, options.tier, options.words)
+    chosen = [suite for suite in choose(suites, options.tier, options.words) if suite.target or not options.rust]
 
     build = build_for(chosen, options.tier, options.words)
     # The tests start hundreds of interpreters. With PYTHONDONTWRITEBYTECODE, each would compile these again.

@@ -60,7 +60,7 @@ DETAILS = re.compile(r" +([\d.]+s|\d+d \d\d:\d\d)(?=  [a-z]+  )|(?<=\"caller\":)
 
 def run(command):
     """Returns the lines that a command prints."""
-    done = subprocess.run(["bash", "-c", command[2:]], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, check=False)
+    done = subprocess.run(["bash", "-c", command[2:].replace("target/release/chatroom", "chatroom")], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, check=False)
     return done.stdout.decode().splitlines()
 
 

@@ -35,6 +35,10 @@ SMOKE = {
     "runner/runner": [],
     "store/conformance": ["-k", "TestAgentPython"],
 }
+# The other suites that `--gate` runs. There is time for few: those that have found most of the faults in drivers and
+# runtimes, the gateway and backups, and those that keep the manual and these scripts true.
+GATE = ["conformance", "network", "runtime-*", "services/*", "store/backup", "entities/data", "entities/hosts",
+        "entities/http", "operations/grid", "commands/cli*", "commands/examples", "commands/raft", "runner/*"]
 # These programs combine unrelated modules to shorten the build. Each module is a suite, such as operations/tls.
 COMBINED = ["commands", "hostile", "operations", "services"]
 # The packages that `--core` tests, by their folders. It also runs the chat lab's scripts.
@@ -51,7 +55,7 @@ WITHOUT_PROGRAM = ["runner/*", "cli/python/dialogues", "cli/python/entity_*", "d
 # The suites that take longest begin first.
 SLOWEST = ["conformance", "sim/classic/suite", "sim/worlds/suite", "sim/commands/*", "network", "documentation",
            "released", "cli/python/*", "entities/*"]
-# `.ci/run lab` runs these, since they need the release build.
+# Only pytest runs these, since they need the release build.
 LAB_TOOLS = ROOT / "tests/lab"
 PROCESSORS = os.cpu_count() or 1
 
@@ -60,6 +64,8 @@ class Tier(enum.Enum):
     DEFAULT = enum.auto()
     # The suites that the default leaves out, as a whole or in part, without their slow tests.
     SERVERS = enum.auto()
+    # The part of those that runs before each merge.
+    GATE = enum.auto()
     CORE = enum.auto()
     LONG = enum.auto()
     ALL = enum.auto()
@@ -201,6 +207,8 @@ def choose(suites: list[Suite], tier: Tier, words: list[str]) -> list[Suite]:
         suites = [suite for suite in suites if not (suite.target and suite.target.package in BENCHMARKS)]
     if tier is Tier.SERVERS:
         suites = [suite for suite in suites if not suite.is_default or SMOKE.get(suite.name)]
+    if tier is Tier.GATE:
+        suites = [suite for suite in suites if not suite.is_default and any(fnmatch(suite.name, it) for it in GATE)]
     if tier is Tier.CORE:
         suites = core(suites)
     if words:

@@ -29,6 +29,10 @@ class Table(unittest.TestCase):
         self.assertCountEqual(set(names(gate + release + hunt)), names(STEPS))
         self.assertEqual({step.tier for step in gate}, {GATE})
 
+    def test_the_gate_has_no_release_build(self):
+        for step in tiers.choose(GATE, [])[0]:
+            self.assertNotRegex(step.command, r"\./build|release", step.name)
+
     def test_a_step_needs_only_earlier_ones(self):
         for number, step in enumerate(STEPS):
             earlier = [each for each in STEPS[:number] if step.lane is ALONE or each.lane is not ALONE]

@@ -149,7 +149,7 @@ class Tiers(unittest.TestCase):
 
     def test_each_rule_names_a_suite(self):
         for pattern in [*suites.ON_SERVERS, *suites.SMOKE, *suites.COMBINED, *suites.SLOWEST, *suites.RUN_EXAMPLES,
-                        *suites.WITHOUT_PROGRAM, *(f"{folder}/*" for folder in suites.CORE)]:
+                        *suites.WITHOUT_PROGRAM, *suites.GATE, *(f"{folder}/*" for folder in suites.CORE)]:
             self.assertTrue(any(fnmatch(suite.name, pattern) for suite in self.suites), pattern)
 
     def test_a_word_selects_a_suite_of_either_tier(self):
