@@ -49,6 +49,7 @@ PYTHON = "target/python/bin/python"
 PROGRAM = "CHATROOM_TEST_BINARY=$PWD/target/release/chatroom"
 # The gate has no release build. It uses the program that the README's test command has built.
 TESTED = "export CHATROOM_TEST_BINARY=$PWD/target/debug/chatroom LAB_BINARY=$PWD/target/debug/chatroom"
+FIRST_RUN = "python3 master.py < tests/message.input | diff tests/message.output -"
 PIP = "-m pip install --quiet --no-compile"
 TEST_TOOLS = "openssl xz-utils iproute2 curl wrk"
 BROWSER = "chromium chromium-driver"
@@ -63,8 +64,8 @@ STEPS = [
     Step("python", GATE, SIDE,
          f"python3 -m venv target/python; {PYTHON} {PIP} 'pip>=25.1'; {PYTHON} {PIP} --compile --group test"),
 
-    # The README's two commands. The first builds only if nothing else has.
-    Step("first-run", GATE, MAIN, "python3 master.py < tests/message.input | diff tests/message.output -"),
+    # The README's two commands. The first is content with any earlier build, so it runs again on a current one.
+    Step("first-run", GATE, MAIN, f"{FIRST_RUN}; ./build --chat; LAB_BINARY=$PWD/target/chat/chatroom {FIRST_RUN}"),
     Step("tests", GATE, MAIN, "python3 tests/run.py", needs="python", packages="xz-utils"),
 
     Step("python-tools", GATE, BUILDS, f"python3 {PIP} --group dev", needs="python"),
@@ -75,12 +76,14 @@ STEPS = [
          f"export {BESIDE}; cargo clippy --workspace --all-targets --locked -- -D warnings; "
          "cargo clippy -p chatroom-chat-server --features program --locked -- -D warnings"),
 
-    Step("servers", GATE, MAIN, "python3 tests/run.py --gate", needs="tests python", packages=TEST_TOOLS),
+    # Adds the examples and the remaining test programs to the same build.
+    Step("debug-build", GATE, MAIN, "python3 tests/run.py --gate --no-run"),
+    Step("servers", GATE, MAIN, "python3 tests/run.py --gate", needs="debug-build python", packages=TEST_TOOLS),
     Step("docs", GATE, MAIN, f"{TESTED}; python3 tests/manual/docs.py --compiling skip",
-         needs="servers python", packages="curl jq"),
-    Step("lab-cases", GATE, MAIN, f"{TESTED}; .ci/lab-cases std", needs="tests"),
-    Step("site", GATE, SIDE, f"{TESTED}; mkdocs build --strict", needs="tests python-tools"),
-    Step("seeds", GATE, SWEEPS, f"{TESTED}; .ci/sweeps fresh", needs="tests"),
+         needs="debug-build python", packages="curl jq"),
+    Step("lab-cases", GATE, MAIN, f"{TESTED}; .ci/lab-cases std", needs="debug-build"),
+    Step("site", GATE, SIDE, f"{TESTED}; mkdocs build --strict", needs="debug-build python-tools"),
+    Step("seeds", GATE, SWEEPS, f"{TESTED}; .ci/sweeps fresh", needs="debug-build"),
 
     # The programs that the further steps share.
     Step("build", RELEASE, MAIN, "./build --chat; ./build"),
@@ -123,13 +126,12 @@ STEPS = [
     # All tests in Rust, with new cases, the slow ones and mixed versions.
     Step("all-tests", RELEASE, MAIN, f"REQUIRE_RELEASES=1 {PROGRAM} python3 tests/run.py --all --rust",
          needs="build python suites-build earlier-releases", packages=f"{TEST_TOOLS} prometheus"),
-    # All tests in Python, except those without servers, which `pythons` runs.
+    # All tests in Python, on a program with debug assertions. `pythons` runs those that need no program.
     Step("pytest", RELEASE, MAIN,
-         f"pytest --collect-only -qq; REQUIRE_RELEASES=1 {PROGRAM} pytest --ignore-glob='*/test_entity_*.py'",
+         "pytest --collect-only -qq; REQUIRE_RELEASES=1 CHATROOM_TEST_BINARY=$PWD/target/debug/chatroom "
+         "pytest --ignore-glob='*/test_entity_*.py'",
          needs="build python suites-build earlier-releases", packages=TEST_TOOLS),
     Step("released", RELEASE, MAIN, ".ci/released", needs="build python released-build", packages="iproute2 curl"),
-    Step("docs-compiling", RELEASE, MAIN, "python3 tests/manual/docs.py --compiling only",
-         needs="build suites-build", packages="curl jq"),
     Step("long", RELEASE, MAIN, ".ci/long", needs="build earlier-releases", packages="iproute2"),
     Step("export", RELEASE, MAIN, f"{PROGRAM} python3 tests/entities/large_export.py 1000000",
          needs="build", packages="time"),
@@ -168,6 +170,9 @@ STEPS = [
     Step("fuzz", RELEASE, BUILDS, f"{FUZZ} 5", needs="fuzz-build"),
     Step("instructions", RELEASE, BUILDS, f"{BESIDE} python3 tools/bench/instructions.py", packages="valgrind"),
     Step("platforms-build", RELEASE, BUILDS, f"{BESIDE} .ci/platforms build"),
+    # Its servers start with `cargo run`, which must not wait for other builds in target/outside.
+    Step("docs-compiling", RELEASE, MAIN, f"{PROGRAM} python3 tests/manual/docs.py --compiling only",
+         needs="build suites-build outside", packages="curl jq"),
     # It cleans target/outside, which the steps before cargo-deb use.
     Step("install", RELEASE, MAIN, "python3 tests/deploy/install.py",
          needs="build cargo-deb", packages="dpkg-dev iproute2 xz-utils"),

@@ -54,6 +54,7 @@ def parse_options() -> argparse.Namespace:
                        help="run only the slow Rust tests, which are marked #[ignore]")
     parser.set_defaults(tier=Tier.DEFAULT)
     parser.add_argument("--rust", action="store_true", help="run only the test programs in Rust")
+    parser.add_argument("--no-run", action="store_true", help="only build the tests")
     parser.add_argument("--time-limit", metavar="SECONDS", type=float,
                         help=f"how long each suite may take (default: {TIME_LIMIT}, or {SLOW_TIME_LIMIT} with the "
                              "slow tests)")
@@ -74,6 +75,8 @@ def main() -> int:
     chosen = [suite for suite in choose(suites, options.tier, options.words) if suite.target or not options.rust]
 
     build = build_for(chosen, options.tier, options.words)
+    if options.no_run:
+        return 0
     # The tests start hundreds of interpreters. With PYTHONDONTWRITEBYTECODE, each would compile these again.
     for package in ("cli/python/chatroom", "lab"):
         compileall.compile_dir(ROOT / package, quiet=2)

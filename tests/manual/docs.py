@@ -14,9 +14,9 @@ the checkout. A block whose first line is a comment with a file name is that fil
 After `chatroom run ... &`, the shell waits for the line `ready:` in order to compare it, and the log on standard
 error is not compared.
 
-The program is target/release/chatroom, or $CHATROOM_TEST_BINARY. The examples and the workspace's other programs are
-those that `tests/run.py --gate` has built. --compiling selects by whether a page compiles a crate of its own, which
-takes minutes.
+The program is $CHATROOM_TEST_BINARY, or else the newer of the debug and release builds. The examples and the
+workspace's other programs are those that `tests/run.py --gate` builds. --compiling selects by whether a page compiles
+a crate of its own, which takes minutes.
 """
 import argparse
 import difflib
@@ -30,6 +30,8 @@ import tempfile
 import static
 
 ROOT = os.path.normpath(os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", ".."))
+PROGRAM = os.environ.pop("CHATROOM_TEST_BINARY", "")
+PROGRAM = PROGRAM and os.path.abspath(PROGRAM)
 BLOCK = re.compile(r"^```\n(\$ .*?)^```$", re.DOTALL | re.MULTILINE)
 PLAN = re.compile(r"^```plan\n(chatroom-plan 1\n# (\S+\.plan): .*?)^```$", re.DOTALL | re.MULTILINE)
 # Each drawing, and the arguments of `chatroom sim trace` that make it.
@@ -132,6 +134,16 @@ def update(block, options, outputs):
     return "".join(line + "\n" for line in new)
 
 
+def use_program():
+    """Makes the pages' commands run the built program. Without one, --write would put errors into the manual."""
+    builds = filter(os.path.exists, (os.path.join(ROOT, "target", name, "chatroom") for name in ("debug", "release")))
+    program = PROGRAM or max(builds, key=os.path.getmtime, default="")
+    if not (os.path.exists(program) and os.path.exists("counter")):
+        sys.exit("error: the program or the examples are not built: run `python3 tests/run.py --gate --no-run`")
+    os.environ["PATH"] = os.path.dirname(program) + os.pathsep + os.environ["PATH"]
+    os.environ["LAB_BINARY"] = program
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__.split("\n", maxsplit=1)[0])
     parser.add_argument("--write", action="store_true")
@@ -143,6 +155,7 @@ def main():
     faults = [] if options.pages else list(static.faults())
     if options.static:
         sys.exit("\n".join(faults) or None)
+    use_program()
     outdated = False
     for name in options.pages or static.pages():
         with open(name, encoding="utf-8") as file:
@@ -184,8 +197,6 @@ def main():
 
 
 if __name__ == "__main__":
-    program = os.path.abspath(os.environ.pop("CHATROOM_TEST_BINARY", os.path.join(ROOT, "target/release/chatroom")))
-    os.environ["PATH"] = os.path.dirname(program) + os.pathsep + os.environ["PATH"]
     # Commands may write files, so they run in a folder that only links to the checkout.
     with tempfile.TemporaryDirectory() as scratch:
         for entry in os.listdir(ROOT):

@@ -45,7 +45,7 @@ def compiles(page: str, crate: Path) -> bool:
 for name in sys.argv[1:] or sorted(glob.glob("docs/**/*.md", recursive=True)):
     page = STARTS.get(name, "") + read(name)
     # docs.py builds the pages that have a whole Cargo.toml.
-    if blocks("rust", page) and "# Cargo.toml\n" not in page:
+    if any(map(PATH.search, blocks("rust", page))) and "# Cargo.toml\n" not in page:
         with tempfile.TemporaryDirectory() as folder:
             if not compiles(page, Path(folder)):
                 sys.exit(f"error: {name}: its Rust does not compile with the dependencies that it prescribes")

@@ -31,7 +31,7 @@ class Table(unittest.TestCase):
 
     def test_the_gate_has_no_release_build(self):
         for step in tiers.choose(GATE, [])[0]:
-            self.assertNotRegex(step.command, r"\./build|release", step.name)
+            self.assertNotRegex(step.command, r"\./build(?! --chat)|release", step.name)
 
     def test_a_step_needs_only_earlier_ones(self):
         for number, step in enumerate(STEPS):
