@@ -192,7 +192,7 @@ impl Sample {
                 let printed = check_output(&mut command, &fields[2..3], context);
                 let has_both = |line: &str| {
                     let words: Vec<_> = line.split(|c: char| !c.is_alphanumeric()).collect();
-                    fields[3..].iter().all(|it| words.contains(&&*word(it)))
+                    fields[3..].iter().all(|part| words.contains(&&*word(part)))
                 };
                 assert!(printed.lines().any(has_both), "{context}: {printed}");
             }
