@@ -16,14 +16,13 @@ pub use crate::sweep::range;
 use crate::sweep::{Merge, SweepSeeds};
 use chatroom_sim::failure::Failure as FailedRun;
 use chatroom_sim::generate::Profile;
-use chatroom_sim::linearizability::UNDECIDED;
 use chatroom_sim::observer::Violation;
 use chatroom_sim::plan::{MAX_TEXT, Plan};
 use chatroom_sim::shrink::Budget;
 use chatroom_sim::subject::{AnySubject, Subject, judge, record, run_seed, shrink_plan};
 use chatroom_sim::trace::Recorder;
 use chatroom_sim::view::Page;
-use chatroom_simulation::advice::warn_of_undecided;
+use chatroom_simulation::advice::{report_waivers, skipped_purpose};
 use clap::{Args, Subcommand};
 use std::fs;
 use std::ops::Range;
@@ -207,7 +206,7 @@ impl Run {
             let folder = &self.failures.failures;
             return report_violation(subject, program, seed, violation, folder);
         }
-        warn_of_undecided(checked.verdict.sometimes.get(UNDECIDED));
+        report_waivers(&checked.verdict.sometimes);
         print_line(format_args!(
             "seed {}: no violation in {} events and {}.{:03} simulated seconds, hash {:016x}",
             self.seed,
@@ -247,9 +246,13 @@ impl Replay {
         let invalid_plan = |error| invalid_plan(&self.plan, program, error);
         let checked = judge(subject, plan).map_err(invalid_plan)?;
         if checked.verdict.violation.is_none() {
-            warn_of_undecided(checked.verdict.sometimes.get(UNDECIDED));
+            report_waivers(&checked.verdict.sometimes);
             if let Some(remark) = inactive_options(subject, plan) {
                 print_error(format!("note: {remark}\n").as_bytes());
+            }
+            if let Some(reason) = skipped_purpose(plan, &checked.verdict.sometimes) {
+                print_line(reason)?;
+                return Ok(ExitCode::FAILURE);
             }
             print_line(format_args!(
                 "no violation in {} events, hash {:016x}",
@@ -302,7 +305,8 @@ impl Shrink {
             .time
             .map_or_else(Budget::default, |time| Budget { runs, time });
         let property = violation.property;
-        let shrunk = shrink_plan(subject, &plan, property, budget);
+        let mut shrunk = shrink_plan(subject, &plan, property, budget);
+        shrunk.plan.save_for(property);
         let into = self.output.as_ref().unwrap_or(&self.plan);
         fs::write(into, shrunk.plan.to_string()).map_err(|error| write_error(into, &error))?;
         print_line(format_args!(

@@ -2,6 +2,7 @@
 //! them, [`Merge`] combines the reports of all shards.
 
 mod groups;
+mod waivers;
 
 use crate::activity::ActivityReport;
 use crate::failure::Failure;
@@ -17,12 +18,13 @@ use clap::Args;
 use groups::{Group, Groups};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 use std::{env, io};
+use waivers::Waivers;
 
 /// The maximum size of a file of reports, in bytes.
 const MAX_REPORT_FILE: usize = 64 << 20;
@@ -148,6 +150,11 @@ struct ShardReport {
     took_ms: u64,
     /// How often each coverage case (a situation that the sweep should reach) occurred.
     cases: BTreeMap<String, u64>,
+    /// The cases that even a small sweep must reach.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    required: BTreeSet<String>,
+    #[serde(flatten)]
+    waivers: Waivers,
     failure: Option<FailedSeed>,
     /// With `--keep-going`, the groups of failures.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -183,8 +190,8 @@ impl ShardReport {
         Ok(())
     }
 
-    /// Prints the verdict for a sweep without a violation. A sweep of at least
-    /// [`SEEDS_FOR_ALL_CASES`] seeds still fails if a coverage case never occurred.
+    /// Prints the verdict for a sweep without a violation. It still fails if a required case never
+    /// occurred, or with at least [`SEEDS_FOR_ALL_CASES`] seeds if any case did not.
     fn print_verdict(&self) -> Result<ExitCode, Failure> {
         self.print_cases()?;
         // Users' scripts compare the whole standard output of a passing sweep.
@@ -192,10 +199,15 @@ impl ShardReport {
             print_error(activity.to_string().as_bytes());
             warn_of_activity(activity.weakened, activity.refusing);
         }
+        print_error(self.waivers.describe(self.seeds).as_bytes());
         warn_of_undecided(self.undecided());
-        let missing = self.cases.iter().filter(|(_, count)| **count == 0);
+        let is_due = |case| self.seeds >= SEEDS_FOR_ALL_CASES || self.required.contains(case);
+        let missing = self
+            .cases
+            .iter()
+            .filter(|(case, count)| **count == 0 && is_due(*case));
         let missing: Vec<_> = missing.map(|(case, _)| &**case).collect();
-        if self.seeds >= SEEDS_FOR_ALL_CASES && !missing.is_empty() {
+        if !missing.is_empty() {
             print_line(format_args!(
                 "these cases never occurred: {}",
                 missing.join("; ")
@@ -217,6 +229,8 @@ impl ShardReport {
         self.simulated_us += other.simulated_us;
         self.took_ms += other.took_ms;
         groups::merge(&mut self.groups, &other.groups);
+        self.required.extend(other.required.iter().cloned());
+        self.waivers.add(&other.waivers);
         // A sum over only some shards could wrongly list a fault as never injected.
         let both = self.activity.take().zip(other.activity.as_ref());
         self.activity = both.map(|(sum, other)| sum.plus(other));
@@ -270,6 +284,8 @@ impl SweepSeeds {
             simulated_us: swept.simulated,
             took_ms: swept.took.as_millis().try_into().unwrap_or(u64::MAX),
             cases: cases.map(|(case, n)| (case.to_owned(), n)).collect(),
+            required: swept.sometimes.required().map(str::to_owned).collect(),
+            waivers: Waivers::new(swept.waivers),
             activity: ActivityReport::new(&swept.sometimes.activity),
             failure: failures.first().map(|(seed, violation)| FailedSeed {
                 seed: *seed,
@@ -570,6 +586,8 @@ mod tests {
             simulated_us: 0,
             took_ms: 0,
             cases: BTreeMap::new(),
+            required: BTreeSet::new(),
+            waivers: Waivers::default(),
             failure: None,
             groups: Vec::new(),
             activity: None,
@@ -611,6 +629,33 @@ mod tests {
         total.add(&shard);
         total.add(&shard);
         assert_eq!(total.undecided(), 4);
+    }
+
+    #[test]
+    fn waivers_are_summed_over_shards() {
+        let line = r#"{"run":"","sweep":{"start":0,"end":6},"shard":{"start":0,"end":3},"seeds":3,
+            "events":0,"simulated_us":0,"took_ms":0,"cases":{},"failure":null,"unchecked":{"order":2},
+            "waivers":[{"property":"order","cause":"it rained","partial":false,"runs":2}]}"#;
+        let mut total: ShardReport = serde_json::from_str(line).unwrap();
+        total.add(&total.clone());
+        assert_eq!(
+            total.waivers.describe(total.seeds),
+            "did not check order in 4 of the runs, because it rained\n\
+             warning: only 2 of 6 runs checked order to the end\n"
+        );
+    }
+
+    #[test]
+    fn a_required_case_must_occur_in_some_shard() {
+        let shard = |seeds, count| ShardReport {
+            cases: [("deposed".into(), count), ("rare".into(), 0)].into(),
+            required: ["deposed".into()].into(),
+            ..part(seeds, 15)
+        };
+        for (count, expected) in [(0, ExitCode::FAILURE), (1, ExitCode::SUCCESS)] {
+            let reports = vec![shard(0..15, 0), shard(15..30, count)];
+            assert_eq!(verdict(reports).ok(), Some(expected));
+        }
     }
 
     #[test]

@@ -148,11 +148,13 @@ impl Failure {
         }
     }
 
-    /// Saves the plan in a directory, which is created if necessary.
+    /// Saves the plan in a directory, which is created if necessary. The plan gets a note that says
+    /// [what it was saved for](Plan::saved_for).
     ///
     /// # Errors
     /// A file system error.
     pub fn save(&mut self, folder: &Path) -> io::Result<()> {
+        self.plan.save_for(self.violation.property);
         fs::create_dir_all(folder)?;
         let name = self.violation.property.replace('/', "-");
         let path = folder.join(format!("{name}-seed-{}.plan", self.seed));
@@ -212,7 +214,7 @@ impl fmt::Display for Failure {
             writeln!(
                 f,
                 "note: this plan corrupts bytes on a link. Servers must survive that, but a checker \
-                 should waive what corruption can break: see `Plan::corrupts_links`"
+                 should waive what corruption can break: see `Change::corrupts_link`"
             )?;
         }
         let size = self.plan.events.len();

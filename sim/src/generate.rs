@@ -39,6 +39,7 @@ mod stretch;
 mod traffic;
 pub(crate) mod trial;
 
+pub(crate) use draft::NOTE as TRIAL_RUN_NOTE;
 pub use faults::add_fault;
 pub use profile::{Families, Profile};
 

@@ -207,4 +207,5 @@ pub mod subject;
 pub mod sweep;
 pub mod trace;
 pub mod view;
+pub mod waiver;
 mod wire;

@@ -2,12 +2,18 @@
 //! it guards never occurred.
 
 use crate::activity::Activity;
-use std::collections::BTreeMap;
+use crate::waiver::{Cause, Waiver};
+use chatroom_machine::Instant;
+use std::collections::{BTreeMap, BTreeSet};
 
-/// Coverage counters: how often each named situation (a *case*) occurred in one or more runs.
+/// Coverage counters: how often each named situation (a *case*) occurred in one or more runs. They
+/// also carry the [waivers](crate::waiver) of those runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Sometimes {
     cases: BTreeMap<&'static str, u64>,
+    required: BTreeSet<&'static str>,
+    /// When each waiver first applied, by its property, its cause and whether it is partial.
+    waivers: BTreeMap<(&'static str, Cause, bool), Instant>,
     /// The engine's counts of faults and requests. These are not cases, so
     /// [`missing`](Self::missing) never lists them.
     pub activity: Activity,
@@ -19,6 +25,8 @@ impl Sometimes {
     pub const fn new() -> Self {
         Self {
             cases: BTreeMap::new(),
+            required: BTreeSet::new(),
+            waivers: BTreeMap::new(),
             activity: Activity::new(),
         }
     }
@@ -27,6 +35,44 @@ impl Sometimes {
     /// is still zero after a sweep, the sweep has missed that case.
     pub fn expect(&mut self, name: &'static str) {
         self.cases.entry(name).or_insert(0);
+    }
+
+    /// Declares a case that even a small sweep fails for missing.
+    pub fn require(&mut self, name: &'static str) {
+        self.expect(name);
+        self.required.insert(name);
+    }
+
+    /// Returns the cases that were declared with [`require`](Self::require).
+    pub fn required(&self) -> impl Iterator<Item = &'static str> + '_ {
+        self.required.iter().copied()
+    }
+
+    /// Records that `property` is not checked from the time `at` on.
+    pub fn waive(&mut self, property: &'static str, cause: Cause, at: Instant) {
+        self.add_waiver((property, cause, false), at);
+    }
+
+    /// Records that a single reply, event or server is excused from `property`, which is otherwise
+    /// still checked.
+    pub fn excuse(&mut self, property: &'static str, cause: Cause, at: Instant) {
+        self.add_waiver((property, cause, true), at);
+    }
+
+    fn add_waiver(&mut self, key: (&'static str, Cause, bool), at: Instant) {
+        let first = self.waivers.entry(key).or_insert(at);
+        *first = at.min(*first);
+    }
+
+    /// Returns the waivers, by property.
+    pub fn waivers(&self) -> impl Iterator<Item = Waiver> + '_ {
+        let waivers = self.waivers.iter();
+        waivers.map(|(&(property, cause, is_partial), &at)| Waiver {
+            property,
+            cause,
+            at,
+            is_partial,
+        })
     }
 
     /// Counts one occurrence of a case.
@@ -42,9 +88,13 @@ impl Sometimes {
         }
     }
 
-    /// Adds all counters of `other`.
+    /// Adds all counters and waivers of `other`.
     pub fn merge(&mut self, other: &Self) {
         self.activity.merge(&other.activity);
+        self.required.extend(&other.required);
+        for (key, at) in &other.waivers {
+            self.add_waiver(*key, *at);
+        }
         for (name, count) in other.iter() {
             self.expect(name);
             self.add(name, count);

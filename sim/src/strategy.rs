@@ -49,12 +49,15 @@ use crate::generate::Profile;
 use crate::plan::Plan;
 use crate::subject::{AnySubject, Subject};
 use crate::sweep::Verdict;
+use crate::waiver::{self, Cause};
 use proptest::strategy::{NewTree, Strategy, ValueTree};
 use proptest::test_runner::{TestCaseError, TestRunner};
+use std::collections::BTreeSet;
 use std::fmt;
+use std::io::{self, Write};
 use std::ops::Deref;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use tree::Tree;
 
 /// Returns a strategy for the plans that a sweep of `profile` runs.
@@ -78,21 +81,34 @@ pub fn orders<S: Subject>(subject: S) -> Plans<S> {
 
 /// Runs a plan under the subject's checker, and returns the statistics of the run.
 ///
-/// An undecided history is not an error, and prints no warning. To rule such histories out, assert
-/// that the counter [`UNDECIDED`](crate::linearizability::UNDECIDED) is zero.
+/// A [waiver](crate::waiver), such as for an undecided history, is not an error. The verdict has it,
+/// and a process prints it to standard error the first time that it occurs.
 ///
 /// # Errors
 /// The run violates a property, or the plan is out of bounds or unsuitable for the subject.
 pub fn check(subject: &dyn AnySubject, plan: &Plan) -> Result<Verdict, TestCaseError> {
     let verdict = subject.verdict(plan)?;
     match &verdict.violation {
-        None => Ok(verdict),
+        None => {
+            report_new_waivers(&verdict);
+            Ok(verdict)
+        }
         // A checker may quote a whole history, and the report has more of it.
         Some(violation) => Err(TestCaseError::fail(format!(
             "the run violates {}: {:.200}",
             violation.property, violation.text
         ))),
     }
+}
+
+fn report_new_waivers(verdict: &Verdict) {
+    static REPORTED: Mutex<BTreeSet<(&str, Cause, bool)>> = Mutex::new(BTreeSet::new());
+    let mut reported = REPORTED.lock().expect("reporting does not panic");
+    let waivers = verdict.sometimes.waivers();
+    let new = waivers
+        .filter(|waiver| reported.insert((waiver.property, waiver.cause, waiver.is_partial)));
+    // Unlike `eprint!`, this is visible in a passing test.
+    _ = io::stderr().write_all(waiver::describe(new).as_bytes());
 }
 
 /// The strategy that [`plans`] and [`orders`] return.

@@ -10,7 +10,7 @@ use crate::engine::flood::FLOOD;
 use crate::engine::{Engine, Outcome, World};
 use crate::generate::{Profile, trial};
 use crate::observer::{Observer, Violation};
-use crate::plan::{FLOOD_LIMIT_NOTE, Plan, PlanError, SPLIT_BATCHES_NOTE};
+use crate::plan::{FLOOD_LIMIT_NOTE, Plan, PlanError, SAVED_FOR_NOTE, SPLIT_BATCHES_NOTE};
 use crate::shrink::{Budget, Shrunk, shrink, shrink_before};
 use crate::sometimes::Sometimes;
 use crate::sweep::Verdict;
@@ -61,7 +61,13 @@ pub trait Subject {
         Vec::new()
     }
 
-    /// Returns the checker's coverage counters at the end of a run.
+    /// Returns the keys of all notes that the subject itself reads, so that a replay can warn of any
+    /// other. By default they are unknown, and only misspelt notes get a warning.
+    fn known_notes(&self) -> Option<&[&str]> {
+        None
+    }
+
+    /// Returns the checker's coverage counters and waivers at the end of a run.
     fn sometimes(checker: Self::Judge) -> Sometimes {
         drop(checker);
         Sometimes::new()
@@ -119,7 +125,7 @@ pub trait AnySubject {
     /// See [`Subject::options`].
     fn options(&self) -> String;
 
-    /// See [`Subject::advice`].
+    /// Returns [`Subject::advice`], and warnings about the parts of the plan that have no effect.
     fn advice(&self, plan: &Plan) -> Vec<String>;
 
     /// See [`Subject::log`].
@@ -162,7 +168,16 @@ impl<S: Subject> AnySubject for S {
     }
 
     fn advice(&self, plan: &Plan) -> Vec<String> {
-        S::advice(plan)
+        let mut advice = S::advice(plan);
+        advice.extend(plan.unused_parts(self.known_notes()));
+        if trial::is_lost(self, plan) {
+            advice.push(
+                "the plan was edited, or is from another generator, so it runs without the requests \
+                 and faults that its note trial-run stands for"
+                    .into(),
+            );
+        }
+        advice
     }
 
     fn log(&self, record: &Record) -> Option<String> {
@@ -196,11 +211,11 @@ pub(crate) fn prepare<S: Subject>(
 ) -> Result<(S::World, S::Judge), PlanError> {
     plan.check()?;
     subject.prepare(plan).or_else(|error| {
-        // A subject may refuse notes that it does not know, and this one is newer than some subjects.
+        // A subject may refuse notes that it does not know, and these are newer than some subjects.
         let mut plain = plan.clone();
-        match plain.notes.remove(SPLIT_BATCHES_NOTE) {
-            Some(_) => subject.prepare(&plain),
-            None => Err(error),
+        match [SPLIT_BATCHES_NOTE, SAVED_FOR_NOTE].map(|key| plain.notes.remove(key)) {
+            [None, None] => Err(error),
+            _ => subject.prepare(&plain),
         }
     })
 }
@@ -225,7 +240,7 @@ fn run_observed<S: Subject>(
 
 fn judged<S: Subject>(outcome: Outcome<S::Judge>) -> Judged {
     let mut sometimes = S::sometimes(outcome.observer);
-    sometimes.merge(&outcome.exemptions);
+    sometimes.merge(&outcome.waivers);
     sometimes.activity.merge(&outcome.activity);
     Judged {
         verdict: Verdict {

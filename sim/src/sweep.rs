@@ -4,6 +4,7 @@ pub(crate) mod watch;
 
 use crate::observer::Violation;
 use crate::sometimes::Sometimes;
+use crate::waiver::Totals;
 use std::ops::Range;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -28,7 +29,7 @@ pub struct Sweep {
 pub struct Verdict {
     /// The violation, if there is one.
     pub violation: Option<Violation>,
-    /// The coverage counters of the run.
+    /// The coverage counters and the waivers of the run.
     pub sometimes: Sometimes,
     /// The number of events, which is also the number of records in a trace of the run.
     pub events: u64,
@@ -47,6 +48,8 @@ pub struct SweepReport {
     pub seeds: u64,
     /// The coverage counters, summed over all seeds.
     pub sometimes: Sometimes,
+    /// What the seeds did not check.
+    pub waivers: Totals,
     /// The number of events of all seeds.
     pub events: u64,
     /// The simulated time of all seeds, in microseconds.
@@ -126,6 +129,7 @@ impl SweepReport {
     fn add(&mut self, seed: u64, verdict: Verdict) {
         self.seeds += 1;
         self.sometimes.merge(&verdict.sometimes);
+        self.waivers.add_run(&verdict.sometimes);
         self.events += verdict.events;
         self.simulated += verdict.simulated;
         if let Some(violation) = verdict.violation

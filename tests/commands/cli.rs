@@ -384,7 +384,7 @@ fn completions_contain_the_subcommands() {
 /// Commands that print a result and succeed.
 const PRINTING: [&str; 11] = [
     "completions bash",
-    "sim run --seed 3",
+    "sim run --seed 3 --profile calm",
     "sim sweep --seeds 0..3",
     "sim check-determinism --seeds 0..2",
     "sim explore --servers 2 --messages 1 --crashes 0",

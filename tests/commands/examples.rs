@@ -259,6 +259,7 @@ fn the_guides_to_protocols_quote_real_code() {
         include_str!("../../examples/raft/main.rs"),
         include_str!("../../examples/raft/election.rs"),
         include_str!("../../examples/raft/log.rs"),
+        include_str!("../../examples/raft/sim/mod.rs"),
         include_str!("../../examples/raft/sim/model.rs"),
         include_str!("../../examples/services.rs"),
         include_str!("../../sim/simulation/tests/maximum.rs"),

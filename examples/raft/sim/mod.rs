@@ -14,20 +14,36 @@ use chatroom_cli::simulation::{Choice, Cluster, Simulation};
 use safety::Safety;
 
 /// Further options of the `sim` commands.
-#[derive(clap::Args)]
+#[derive(Clone, Copy, clap::Args)]
 pub(super) struct Flags {
     /// Inject a bug into every server.
     #[arg(long, value_name = "NAME")]
     broken: Option<Bug>,
+    /// Fail a sweep in which no leader is deposed with uncommitted entries.
+    #[arg(long)]
+    must_depose: bool,
 }
 
-pub(super) fn simulation(Flags { broken }: Flags) -> Simulation<Breakable> {
-    Simulation::<Breakable>::new(request)
-        .configure(move |config| config.protocol.1 = broken)
+pub(super) fn simulation(flags: Flags) -> Simulation<Breakable> {
+    let simulation = Simulation::<Breakable>::new(request)
+        .configure(move |config| config.protocol.1 = flags.broken)
         .unreliable_messages()
         .observer(|_| Safety::default())
         .linearizable(model::checker())
-        .eventually("progress", progress)
+        .eventually("progress", progress);
+    // A sweep without partitions can't reach this.
+    if flags.must_depose {
+        return simulation.must_reach("a leader was deposed with uncommitted entries", is_deposed);
+    }
+    simulation
+}
+
+/// A leader has uncommitted entries, and another has been elected in a later term.
+fn is_deposed(cluster: &Cluster<'_, Breakable>) -> bool {
+    let servers = || cluster.servers().map(|(_, server)| &server.raft);
+    let leaders = || servers().filter(|raft| matches!(raft.role, Role::Leader(_)));
+    let latest = leaders().map(|raft| raft.log.term).max();
+    leaders().any(|raft| Some(raft.log.term) < latest && raft.commit < raft.log.entries.len())
 }
 
 fn request(id: u64, choice: Choice) -> String {

@@ -181,7 +181,11 @@ impl Script {
 
 /// Runs servers whose elections and links never time out by themselves.
 fn run(plan: &Plan, broken: Option<Bug>) -> Option<Violation> {
-    let simulation = simulation(Flags { broken }).configure(|config| {
+    let simulation = simulation(Flags {
+        broken,
+        must_depose: false,
+    })
+    .configure(|config| {
         config.protocol.0.election_timeout = ELECTION_TIMEOUT;
         config.times.suspicion = ELECTION_TIMEOUT.times(20);
     });

@@ -8,7 +8,10 @@ use chatroom_sim::random::Choice;
 use chatroom_sim::sometimes::Sometimes;
 use chatroom_sim::subject::{AnySubject, sweep_seed};
 
-const CORRECT: Flags = Flags { broken: None };
+const CORRECT: Flags = Flags {
+    broken: None,
+    must_depose: false,
+};
 
 #[test]
 fn raft_passes_in_every_profile() {
@@ -22,6 +25,16 @@ fn raft_passes_in_every_profile() {
     }
     assert!(cases.get("operation completed") >= 100, "{cases:?}");
     assert!(cases.get("liveness checked") >= 10, "{cases:?}");
+}
+
+#[test]
+fn a_sweep_deposes_a_leader_with_uncommitted_entries() {
+    let must_depose = true;
+    simulation(Flags {
+        must_depose,
+        ..CORRECT
+    })
+    .assert_passes(Profile::Chaos, 0..10);
 }
 
 /// Otherwise a real failure could shrink to a plan that no implementation can pass.

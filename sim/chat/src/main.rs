@@ -3,18 +3,20 @@
 use chatroom_classic_worlds::chat::{ChatServers, server};
 use chatroom_cli::output::exit_with;
 use chatroom_cli::sim::{Replay, Run, Shrink, Trace};
-use chatroom_cli::sweep::SweepSeeds;
+use chatroom_cli::sweep::{Merge, SweepSeeds};
 use clap::Parser;
 use std::process::ExitCode;
 
 /// How the commands that a report suggests begin.
 const PROGRAM: &str = "cargo run -p chatroom-chat-sim";
 
-/// Simulate the chat from random seeds or a saved plan.
+/// Simulate the chat from random seeds or a saved plan. `chatroom sim` also has the other
+/// protocols and the injected bugs.
 #[derive(Parser)]
 enum Command {
     Run(Run),
     Sweep(SweepSeeds),
+    Merge(Merge),
     Replay(Replay),
     Shrink(Shrink),
     Trace(Trace),
@@ -25,6 +27,7 @@ fn main() -> ExitCode {
     let result = match Command::try_parse().unwrap_or_else(|error| exit_with(&error)) {
         Command::Run(command) => command.run(&servers, PROGRAM),
         Command::Sweep(command) => command.run(&servers, PROGRAM),
+        Command::Merge(command) => command.run(),
         Command::Replay(command) => command.run(&servers, PROGRAM),
         Command::Shrink(command) => command.run(&servers, PROGRAM),
         Command::Trace(command) => command.run(&servers, PROGRAM),

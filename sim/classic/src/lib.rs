@@ -18,6 +18,8 @@
 
 #[doc(hidden)]
 pub mod advice;
+#[doc(hidden)]
+pub mod causes;
 pub mod chain;
 pub mod chat;
 pub mod commit;

@@ -16,6 +16,7 @@ use chatroom_sim::plan::{Change, Plan, PlanError};
 use chatroom_sim::random::Choice;
 use chatroom_sim::sometimes::Sometimes;
 use chatroom_sim::subject::Subject;
+use chatroom_sim::waiver::Cause;
 use std::collections::{BTreeMap, BTreeSet};
 use std::marker::PhantomData;
 
@@ -236,12 +237,10 @@ pub struct ChatJudge {
 
 impl ChatJudge {
     fn new(plan: &Plan) -> Self {
-        let damages = |change: &Change| matches!(change, Change::Damage(_, share) if *share > 0);
         let mut sometimes = Sometimes::new();
         sometimes.expect("read a log of the chat");
         Self {
             settled: plan.phases.heal + Duration::from_millis(1_000),
-            is_damaged: plan.events.iter().any(|event| damages(&event.change)),
             sometimes,
             ..Self::default()
         }
@@ -305,7 +304,14 @@ impl<M: Machine> LineObserver<M> for ChatJudge {
             Event::Ended { who, .. } => {
                 self.up.remove(&who.host);
             }
-            Event::Over => {
+            Event::Change { change } if change.corrupts_link() => {
+                self.is_damaged = true;
+                for property in [INVENTED, ORDER, ARRIVAL] {
+                    self.sometimes
+                        .waive(property, Cause::CORRUPTION, context.now);
+                }
+            }
+            Event::Over if !self.is_damaged => {
                 for (host, (step, log)) in &self.logs {
                     for other in self.up.iter().filter(|_| self.up.contains(host)) {
                         let text = format!("{other}.last");

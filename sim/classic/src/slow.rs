@@ -8,8 +8,10 @@ use chatroom_sim::names::Host;
 use chatroom_sim::plan::{Change, DiskFault, Plan};
 use chatroom_sim::random::Choice;
 
-/// The key and value of the plan note that selects the timeouts for wide-area networks.
-const TIMES: (&str, &str) = ("times", "wan");
+/// The key of the plan note that selects the timeouts.
+pub const NOTE: &str = "times";
+/// The note for wide-area networks.
+const TIMES: (&str, &str) = (NOTE, "wan");
 /// The highest latency of plans without slow links, in microseconds.
 const ORDINARY: u64 = 5 * MS;
 

@@ -11,6 +11,7 @@ use chatroom_sim::observer::Violation;
 use chatroom_sim::plan::Plan;
 use chatroom_sim::sometimes::Sometimes;
 use chatroom_sim::subject::{Subject, judge, record, run_seed};
+use chatroom_sim::waiver::{Cause, PROTOCOL};
 use std::fs;
 use std::path::PathBuf;
 
@@ -127,15 +128,12 @@ fn an_old_disk_that_is_refused_exempts_only_its_server() {
         .unwrap()
         .verdict;
     assert_eq!(verdict.violation, None);
-    let exemptions = verdict
-        .sometimes
-        .iter()
-        .filter(|(name, _)| name.starts_with("exempt: "));
-    let expected = [
-        ("exempt: a server started with older files", 1),
-        ("exempt: refused files that were replaced or shortened", 1),
-    ];
-    assert_eq!(exemptions.collect::<Vec<_>>(), expected);
+    let waivers = verdict.sometimes.waivers();
+    let waivers = waivers
+        .filter(|waiver| waiver.cause == Cause::DAMAGED_FILES && waiver.property != "invariant");
+    let waivers = waivers.map(|waiver| (waiver.property, waiver.is_partial));
+    let expected = ["refused", PROTOCOL].map(|property| (property, true));
+    assert_eq!(waivers.collect::<Vec<_>>(), expected);
     assert!(
         verdict.sometimes.get("aborted") > 0,
         "the others are still checked"
@@ -147,16 +145,13 @@ fn an_old_disk_is_refused_at_every_start() {
     // The pauses let the first start become durable before a peer objects.
     let events = "at 900000 copy-disk 2\nat 2000000 restore-disk 2\nat 2050000 pause 0\nat 2050000 pause 1\n\
         at 2100000 start 2\nat 2300000 resume 0\nat 2300000 resume 1\nat 4000000 start 2\nat 5000000 start 2\n";
-    let verdict = judge(&paxos_servers(None), &one_song(events))
-        .unwrap()
-        .verdict;
-    assert_eq!(verdict.violation, None);
-    assert_eq!(
-        verdict
-            .sometimes
-            .get("exempt: refused files that were replaced or shortened"),
-        3
-    );
+    let (recorder, violation) = record(&paxos_servers(None), &one_song(events)).unwrap();
+    assert_eq!(violation, None);
+    let refusals = recorder
+        .records
+        .iter()
+        .filter(|record| record.kind == "disk-failed");
+    assert_eq!(refusals.count(), 3);
 }
 
 /// Servers that restart with other acceptors, and therefore refuse their files.

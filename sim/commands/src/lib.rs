@@ -131,7 +131,8 @@ EXAMPLE
 
 EXIT STATUS
     0  no violation
-    1  a property was violated, or the plan could not be read
+    1  a property was violated, the one that the plan was saved for was not checked, or the plan
+       could not be read
     2  the command line is wrong")]
     Replay(With<Replay>),
     /// Make a failing plan smaller.

@@ -108,6 +108,29 @@ const EXPECTED: [&str; 31] = [
     "went on with a schedule",
 ];
 
+/// The notes that these plans may have. docs/reference/plans.md explains them.
+const NOTES: [&str; 19] = [
+    "dates",
+    "failures",
+    "feed",
+    "free-space",
+    "high-water",
+    "history",
+    "horizon",
+    "indexes",
+    "jobs",
+    "maps",
+    "posts",
+    "queries",
+    "quota",
+    "repeats",
+    "rounds",
+    "scrubs",
+    "shards",
+    "slow",
+    "timeout",
+];
+
 /// Injected bugs below the entities. Those of `--protocol agents` have other names.
 const DEFECTS: [(&str, Defect); 2] = [
     ("cut-link-stops-calls", Defect::NoTunnels),
@@ -239,8 +262,8 @@ impl AnySubject for EntityServers {
         }
     }
 
-    fn advice(&self, _: &Plan) -> Vec<String> {
-        Vec::new()
+    fn advice(&self, plan: &Plan) -> Vec<String> {
+        plan.unused_parts(Some(&NOTES))
     }
 
     fn log(&self, _: &Record) -> Option<String> {

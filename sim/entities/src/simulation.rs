@@ -30,6 +30,7 @@ use chatroom_sim::names::Host;
 use chatroom_sim::plan::{Change, DiskFault, Plan, PlanError};
 use chatroom_sim::sweep::Verdict;
 use chatroom_sim::trace::Recorder;
+use chatroom_sim::waiver::{Cause, PROTOCOL};
 use sessions::Sessions;
 use std::collections::{BTreeSet, VecDeque};
 
@@ -140,6 +141,7 @@ pub(crate) fn simulate(
         },
     ) = outcome.observer;
     sometimes.merge(&simulation.history.counts);
+    sometimes.merge(&outcome.waivers);
     // The engine would count the frames of workers and the plan's directives as requests too.
     let mut activity = outcome.activity;
     let calls = || simulation.history.requests.iter();
@@ -205,6 +207,9 @@ impl Simulation<'_> {
             }
             self.end_step(engine);
         }
+        // Most checks wait until the run has come to rest.
+        let end = self.plan.phases.end;
+        self.history.counts.waive(PROTOCOL, Cause::EARLY_END, end);
         Ok(())
     }
 

@@ -90,6 +90,10 @@ impl<S: Subject, const INJECTED_BUG: u8> Subject for Driven<S, INJECTED_BUG> {
         S::advice(plan)
     }
 
+    fn known_notes(&self) -> Option<&[&str]> {
+        self.0.known_notes()
+    }
+
     fn sometimes(checker: Self::Judge) -> Sometimes {
         S::sometimes(checker.into_inner())
     }

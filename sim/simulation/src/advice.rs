@@ -1,9 +1,16 @@
 //! Warnings for the author of a protocol. This is not a stable interface.
 
 use chatroom_core::{Config, Node, Protocol};
+use chatroom_sim::linearizability::UNDECIDED;
 use chatroom_sim::observer::Violation;
+use chatroom_sim::plan::Plan;
+use chatroom_sim::sometimes::Sometimes;
+use chatroom_sim::waiver::{self, Waiver};
 use std::fmt::Display;
 use std::io::{self, Write};
+
+/// Stands in a waiver for the property that a plan was saved for.
+pub(crate) const SAVED_PROPERTY: &str = "the property that the plan was saved for";
 
 /// Prints [`Node::advice`].
 pub fn warn_of_mistakes<P: Protocol>(config: &Config<P::Options>) {
@@ -15,8 +22,29 @@ pub fn warn_of_mistakes<P: Protocol>(config: &Config<P::Options>) {
     }
 }
 
+/// Prints what a run without a violation did not check.
+pub fn report_waivers(run: &Sometimes) {
+    print_error(&waiver::describe(run.waivers()));
+    warn_of_undecided(run.get(UNDECIDED));
+}
+
+/// Returns why a run of `plan` without a violation is no pass, if it has not checked the property
+/// that the plan was saved for.
+#[must_use]
+pub fn skipped_purpose(plan: &Plan, run: &Sometimes) -> Option<String> {
+    let property = plan.saved_for()?;
+    let skips = |waiver: &Waiver| waiver.skips(property) || waiver.property == SAVED_PROPERTY;
+    let Waiver { cause, at, .. } = run.waivers().find(skips)?;
+    Some(format!(
+        "the plan was saved for {property}, which this run did not check from {at} on, because \
+         {cause}\n\
+         hint: raise the plan's `end`, remove the fault, or correct the name in its note saved-for. \
+         Then make sure that it still fails with the bug"
+    ))
+}
+
 /// Warns that a pass does not cover `count` histories, the value of the counter
-/// [`UNDECIDED`](chatroom_sim::linearizability::UNDECIDED). The warning goes to standard error,
+/// [`UNDECIDED`]. The warning goes to standard error,
 /// because users' scripts compare the standard output of passing runs.
 pub fn warn_of_undecided(count: u64) {
     let histories = match count {
@@ -50,7 +78,11 @@ pub fn warn_of_activity(weakened: u64, refusing: u64) {
     }
 }
 
-/// Prints a warning. Unlike `eprintln!`, this is visible in a passing test.
 pub(crate) fn warn(text: impl Display) {
-    _ = io::stderr().write_all(format!("warning: {text}\n").as_bytes());
+    print_error(&format!("warning: {text}\n"));
+}
+
+/// Unlike `eprint!`, this is visible in a passing test.
+pub(crate) fn print_error(text: &str) {
+    _ = io::stderr().write_all(text.as_bytes());
 }

@@ -1,28 +1,37 @@
 //! Checks the properties of a [`Simulation`] during one run.
 
+use crate::advice::SAVED_PROPERTY;
 use crate::cluster::{self, Cluster};
 use crate::liveness::Liveness;
-use crate::simulation::{Assertion, Simulation};
+use crate::simulation::{Assertion, Simulation, Situation};
 use chatroom_core::{Node, NodeEvent, Protocol};
-use chatroom_machine::Machine;
+use chatroom_machine::{Instant, Machine};
 use chatroom_sim::linearizability::{Linearizability, Model};
 use chatroom_sim::lines::{ByLine, LineObserver};
 use chatroom_sim::names::{Client, Host};
 use chatroom_sim::observer::{Context, DiskEvent, Event, Observer, Violation};
 use chatroom_sim::plan::{Change, DiskFault, Plan};
 use chatroom_sim::sometimes::Sometimes;
+use chatroom_sim::waiver::{Cause, PROTOCOL};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The coverage counter of the runs whose liveness properties were checked.
 const LIVENESS_CHECKED: &str = "liveness checked";
+const LOST_DISK: Cause = Cause::new("a disk was lost, and `lost_disks` is not set");
+const NO_SUCH_PROPERTY: Cause = Cause::new("the simulation has no property of that name");
 
 /// The checker of one run of a [`Simulation`], which [`Subject::prepare`] creates.
 ///
 /// [`Subject::prepare`]: chatroom_sim::subject::Subject::prepare
 pub struct Checker<P: Protocol> {
-    /// Whether the plan corrupts messages or files, so that no property is checked.
-    is_exempt: bool,
+    /// Whether a fault beyond the fault model has occurred, after which no property is checked.
+    is_waived: bool,
+    tolerates_lost_disks: bool,
+    /// The waivers, and the situations that the run has reached.
+    cases: Sometimes,
+    /// The situations that it has not reached yet.
+    unreached: Vec<Situation<P>>,
     size: u16,
     always: Vec<Assertion<P>>,
     eventually: Vec<Assertion<P>>,
@@ -41,10 +50,25 @@ pub struct Checker<P: Protocol> {
 }
 
 impl<P: Protocol> Checker<P> {
-    pub(crate) fn new(simulation: &Simulation<P>, plan: &Plan) -> Self {
+    pub(crate) fn new(simulation: &Simulation<P>, plan: &Plan) -> Self
+    where
+        P: 'static,
+    {
+        let mut cases = Sometimes::new();
+        for (name, _) in &simulation.situations {
+            cases.require(name);
+        }
+        if plan
+            .saved_for()
+            .is_some_and(|name| !simulation.may_have(name))
+        {
+            cases.waive(SAVED_PROPERTY, NO_SUCH_PROPERTY, Instant::ZERO);
+        }
         Self {
-            is_exempt: plan.corrupts_links()
-                || damages_disks(plan, simulation.faults.lost_disks > 0),
+            is_waived: false,
+            tolerates_lost_disks: simulation.faults.lost_disks > 0,
+            cases,
+            unreached: simulation.situations.clone(),
             size: plan.hosts,
             always: simulation.always.clone(),
             eventually: simulation.eventually.clone(),
@@ -60,9 +84,8 @@ impl<P: Protocol> Checker<P> {
     }
 
     pub(crate) fn coverage(&self) -> Sometimes {
-        let mut cases = Sometimes::new();
-        if self.is_exempt {
-            cases.hit("exempt: corrupted messages or files");
+        let mut cases = self.cases.clone();
+        if self.is_waived {
             return cases;
         }
         for check in &self.checks {
@@ -74,6 +97,19 @@ impl<P: Protocol> Checker<P> {
             cases.add(LIVENESS_CHECKED, self.was_liveness_checked.into());
         }
         cases
+    }
+
+    /// Returns why a correct protocol need not survive `change`, if it need not.
+    fn beyond_fault_model(&self, change: &Change) -> Option<Cause> {
+        use DiskFault::{CutFile, Flip, Lose, LoseFile, Restore};
+        match change {
+            Change::Disk(..) if P::VOLUMES.is_empty() => None,
+            Change::Disk(_, Restore | Flip(_) | CutFile(_) | LoseFile(_)) => {
+                Some(Cause::DAMAGED_FILES)
+            }
+            Change::Disk(_, Lose) if !self.tolerates_lost_disks => Some(LOST_DISK),
+            _ => change.corrupts_link().then_some(Cause::CORRUPTION),
+        }
     }
 
     fn answers(&mut self) -> Answers {
@@ -104,19 +140,29 @@ impl<P: Protocol> Checker<P> {
         for (name, check) in &self.always {
             Violation::unless_panics(name, self.last_activity, || check(&cluster))?;
         }
-        if is_over
-            && self.liveness.is_due(context.now)
-            && cluster.servers().count() > cluster.size() / 2
-        {
-            self.was_liveness_checked = true;
-            if let Some((then, now)) = self.at_recovery.zip(at_end) {
-                self.has_only_refused =
-                    now.completed == then.completed && now.refused > then.refused;
+        for (name, holds) in &self.unreached {
+            let count = || self.cases.add(name, holds(&cluster).into());
+            Violation::unless_panics(name, self.last_activity, count)?;
+        }
+        self.unreached.retain(|(name, _)| self.cases.get(name) == 0);
+        if !is_over {
+            return Ok(());
+        }
+        let lacks_majority = cluster.servers().count() <= cluster.size() / 2;
+        let cause = self.liveness.why_not_due(context.now);
+        if let Some(cause) = cause.or(lacks_majority.then_some(Cause::TOO_FEW_SERVERS)) {
+            for (name, _) in &self.eventually {
+                self.cases.waive(name, cause, context.now);
             }
-            for (name, check) in &self.eventually {
-                let steps = self.last_events.values().copied().chain([context.step]);
-                Violation::unless_panics(name, steps, || check(&cluster))?;
-            }
+            return Ok(());
+        }
+        self.was_liveness_checked = true;
+        if let Some((then, now)) = self.at_recovery.zip(at_end) {
+            self.has_only_refused = now.completed == then.completed && now.refused > then.refused;
+        }
+        for (name, check) in &self.eventually {
+            let steps = self.last_events.values().copied().chain([context.step]);
+            Violation::unless_panics(name, steps, || check(&cluster))?;
         }
         Ok(())
     }
@@ -128,8 +174,17 @@ impl<P: Protocol> Observer<Node<P>> for Checker<P> {
         context: &Context<'_, Node<P>>,
         event: &Event<'_, NodeEvent<P::Event>>,
     ) -> Result<(), Violation> {
-        if self.is_exempt {
+        if self.is_waived {
             return Ok(());
+        }
+        if let Event::Change { change } = event
+            && let Some(cause) = self.beyond_fault_model(change)
+        {
+            self.is_waived = true;
+            self.cases.waive(PROTOCOL, cause, context.now);
+            // The fault explains nothing that came before it.
+            let mut checks = self.checks.iter_mut();
+            return checks.try_for_each(|check| check.check_so_far(context));
         }
         self.liveness.observe(context.now, event);
         if !self.liveness.has_recovered(context.now) {
@@ -174,17 +229,6 @@ const fn may_show_partial_state<E>(event: &Event<'_, E>) -> bool {
     )
 }
 
-fn damages_disks(plan: &Plan, tolerates_losses: bool) -> bool {
-    use DiskFault::{CutFile, Flip, Lose, LoseFile, Restore};
-    plan.events.iter().any(|event| {
-        let change = &event.change;
-        matches!(
-            change,
-            Change::Disk(_, Restore | Flip(_) | CutFile(_) | LoseFile(_))
-        ) || !tolerates_losses && matches!(change, Change::Disk(_, Lose))
-    })
-}
-
 /// The replies up to some moment.
 #[derive(Clone, Copy, Debug, Default)]
 struct Answers {
@@ -198,6 +242,11 @@ struct Answers {
 pub(crate) trait Check<P: Protocol>: Observer<Node<P>> {
     fn coverage(&self) -> Sometimes;
 
+    /// Makes the checks of safety that would otherwise wait for the end of the run.
+    fn check_so_far(&mut self, _: &Context<'_, Node<P>>) -> Result<(), Violation> {
+        Ok(())
+    }
+
     /// Returns how many operations have completed, and how many were refused.
     fn operations(&self) -> (u64, u64) {
         (0, 0)
@@ -207,6 +256,10 @@ pub(crate) trait Check<P: Protocol>: Observer<Node<P>> {
 impl<P: Protocol, M: Model> Check<P> for Linearizability<M> {
     fn coverage(&self) -> Sometimes {
         self.sometimes()
+    }
+
+    fn check_so_far(&mut self, context: &Context<'_, Node<P>>) -> Result<(), Violation> {
+        self.observe(context, &Event::Over)
     }
 
     fn operations(&self) -> (u64, u64) {

@@ -7,6 +7,7 @@ use chatroom_machine::{Duration, Instant};
 use chatroom_sim::names::Host;
 use chatroom_sim::observer::Event;
 use chatroom_sim::plan::{Change, Connects, DiskFault, Plan};
+use chatroom_sim::waiver::Cause;
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Debug)]
@@ -40,8 +41,13 @@ impl Liveness {
         }
     }
 
-    pub(crate) fn is_due(&self, now: Instant) -> bool {
-        self.has_recovered(now) && now >= self.quiet_since + self.recovery_time
+    /// Returns why correct servers may still be recovering at `now`, if they may.
+    pub(crate) fn why_not_due(&self, now: Instant) -> Option<Cause> {
+        if self.has_lasting_fault || !self.resized.is_empty() {
+            return Some(Cause::LASTING_FAULT);
+        }
+        let deadline = self.calm_since.max(self.quiet_since) + self.recovery_time;
+        (now < deadline).then_some(Cause::EARLY_END)
     }
 
     /// Returns whether a request that is sent now should find the servers recovered.

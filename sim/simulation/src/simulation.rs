@@ -5,7 +5,7 @@ use crate::cluster::Cluster;
 use crate::{advice, workload};
 use chatroom_core::{Config, Node, Protocol};
 use chatroom_machine::Duration;
-use chatroom_sim::engine::{Spawn, World};
+use chatroom_sim::engine::{Spawn, World, is_own_property};
 use chatroom_sim::generate::Profile;
 use chatroom_sim::linearizability::{Linearizability, Model};
 use chatroom_sim::names::Host;
@@ -25,6 +25,10 @@ pub(crate) type Request = Arc<dyn Fn(u64, Choice) -> String + Send + Sync>;
 type Describe = Arc<dyn Fn(&[u8]) -> Option<String> + Send + Sync>;
 type Configure<O> = Arc<dyn Fn(&mut Config<O>, Choice) + Send + Sync>;
 pub(crate) type Assertion<P> = (&'static str, Arc<dyn Fn(&Cluster<'_, P>) + Send + Sync>);
+pub(crate) type Situation<P> = (
+    &'static str,
+    Arc<dyn Fn(&Cluster<'_, P>) -> bool + Send + Sync>,
+);
 type NewCheck<P> = Arc<dyn Fn(&Plan) -> Box<dyn Check<P>> + Send + Sync>;
 
 /// The faults that a protocol tolerates, where they differ from the usual ones.
@@ -64,9 +68,10 @@ impl FaultModel {
 /// A property is a function that panics if it is violated, usually through `assert!`. Its name
 /// appears in reports and in the names of saved plans.
 ///
-/// A protocol without checksums cannot survive corrupted messages or files. Runs with such faults
-/// therefore check only that servers neither panic nor flood the network with messages. Only the
-/// `bytes` profile generates these faults.
+/// A protocol without checksums cannot survive corrupted messages or files. From the first such
+/// fault on, a run therefore checks only that servers neither panic nor flood the network with
+/// messages, and reports that [waiver](chatroom_sim::waiver). Only the `bytes` profile generates
+/// these faults.
 #[must_use]
 pub struct Simulation<P: Protocol> {
     pub(crate) request: Request,
@@ -81,6 +86,9 @@ pub struct Simulation<P: Protocol> {
     reads_plans: bool,
     pub(crate) always: Vec<Assertion<P>>,
     pub(crate) eventually: Vec<Assertion<P>>,
+    pub(crate) situations: Vec<Situation<P>>,
+    /// The names of all properties, apart from those of observers.
+    names: Vec<&'static str>,
     pub(crate) checks: Vec<NewCheck<P>>,
     /// The command-line options that select this simulation, for the commands that reports suggest.
     options: String,
@@ -107,6 +115,8 @@ impl<P: Protocol + 'static> Simulation<P> {
             reads_plans: false,
             always: Vec::new(),
             eventually: Vec::new(),
+            situations: Vec::new(),
+            names: Vec::new(),
             checks: Vec::new(),
             options: String::new(),
         }
@@ -203,6 +213,7 @@ impl<P: Protocol + 'static> Simulation<P> {
         name: &'static str,
         check: impl Fn(&Cluster<'_, P>) + Send + Sync + 'static,
     ) -> Self {
+        self.names.push(name);
         self.always.push((name, Arc::new(check)));
         self
     }
@@ -217,7 +228,23 @@ impl<P: Protocol + 'static> Simulation<P> {
         name: &'static str,
         check: impl Fn(&Cluster<'_, P>) + Send + Sync + 'static,
     ) -> Self {
+        self.names.push(name);
         self.eventually.push((name, Arc::new(check)));
+        self
+    }
+
+    /// Adds a situation that every sweep must reach, such as a leader that is deposed with
+    /// uncommitted entries. Properties prove nothing about situations that never arose.
+    ///
+    /// `holds` is called after every step, until it returns true or the run stops checking
+    /// properties. A sweep counts the runs in which it did, and fails if there is none. So add only
+    /// situations that the sweep's profile can bring about.
+    pub fn must_reach(
+        mut self,
+        name: &'static str,
+        holds: impl Fn(&Cluster<'_, P>) -> bool + Send + Sync + 'static,
+    ) -> Self {
+        self.situations.push((name, Arc::new(holds)));
         self
     }
 
@@ -230,6 +257,7 @@ impl<P: Protocol + 'static> Simulation<P> {
         name: &'static str,
         check: impl Fn(&mut S, u32, &P::Event) + Send + Sync + 'static,
     ) -> Self {
+        self.names.push(name);
         let check = Arc::new(check);
         let new = move || Observed(EventCheck::new(name, Arc::clone(&check)));
         self.checks.push(Arc::new(move |_| Box::new(new())));
@@ -238,6 +266,7 @@ impl<P: Protocol + 'static> Simulation<P> {
 
     /// Checks that the replies to clients are [linearizable](chatroom_sim::linearizability).
     pub fn linearizable<M: Model + 'static>(mut self, checker: Linearizability<M>) -> Self {
+        self.names.extend(["linearizability", "unique-requests"]);
         self.checks
             .push(Arc::new(move |_| Box::new(checker.clone())));
         self
@@ -246,6 +275,9 @@ impl<P: Protocol + 'static> Simulation<P> {
     /// Adds a checker that sees everything in a run, including messages, faults and disk writes.
     /// `new` creates the checker for each run. Most seeds are then simulated twice, since `new` gets a
     /// plan that has all of the run's faults.
+    ///
+    /// After a fault beyond the fault model, the checker gets no more events, not even the last one.
+    /// So report a violation of safety as soon as it shows.
     pub fn observer<O: Observer<Node<P>> + 'static>(
         mut self,
         new: impl Fn(&Plan) -> O + Send + Sync + 'static,
@@ -272,6 +304,11 @@ impl<P: Protocol + 'static> Simulation<P> {
             hosts: self.servers.unwrap_or(3),
             seed: 0,
         }));
+    }
+
+    /// Returns whether a run may violate a property of this name.
+    pub(crate) fn may_have(&self, property: &str) -> bool {
+        self.reads_plans || self.names.contains(&property) || is_own_property(property)
     }
 
     fn config(&self, args: &Spawn) -> Config<P::Options> {
@@ -333,6 +370,10 @@ impl<P: Protocol + 'static> Subject for Simulation<P> {
         self.options.clone()
     }
 
+    fn known_notes(&self) -> Option<&[&str]> {
+        (!self.reads_plans).then_some(&[])
+    }
+
     fn sometimes(checker: Checker<P>) -> Sometimes {
         checker.coverage()
     }
@@ -352,6 +393,8 @@ impl<P: Protocol> Clone for Simulation<P> {
             reads_plans: self.reads_plans,
             always: self.always.clone(),
             eventually: self.eventually.clone(),
+            situations: self.situations.clone(),
+            names: self.names.clone(),
             checks: self.checks.clone(),
             options: self.options.clone(),
         }

@@ -1,7 +1,9 @@
 //! Runs a [`Simulation`] in a `#[test]`.
 
 use crate::Simulation;
-use crate::advice::{warn, warn_of_activity, warn_of_undecided};
+use crate::advice::{
+    print_error, report_waivers, skipped_purpose, warn, warn_of_activity, warn_of_undecided,
+};
 use chatroom_core::Protocol;
 use chatroom_sim::failure::Failure;
 use chatroom_sim::generate::Profile;
@@ -24,9 +26,9 @@ impl<P: Protocol + 'static> Simulation<P> {
     /// mistakes in the protocol.
     ///
     /// # Panics
-    /// If there are no seeds, or if a run violates a property. The panic message is then the report
-    /// of the first violation, and the shrunk plan is saved in the `sim-failures` directory, with
-    /// a diagram of its run.
+    /// If there are no seeds, if none of them reaches [a required situation](Self::must_reach), or
+    /// if a run violates a property. The panic message is then the report of the first violation,
+    /// and the shrunk plan is saved in the `sim-failures` directory, with a diagram of its run.
     #[track_caller]
     pub fn assert_passes(&self, profile: Profile, seeds: Range<u64>) {
         assert!(!seeds.is_empty(), "the range {seeds:?} has no seed");
@@ -36,10 +38,14 @@ impl<P: Protocol + 'static> Simulation<P> {
             let failure = Failure::of_violation(self, seed, profile, violation, "sim replay");
             panic!("{failure}\n{}", save(self, failure.clone()));
         }
-        warn_of_undecided(report.sometimes.get(UNDECIDED));
         let activity = &report.sometimes.activity;
         warn_of_activity(activity.weakened, activity.refusing);
         for case in report.sometimes.missing() {
+            assert!(
+                report.sometimes.required().all(|name| name != case),
+                "none of {} seeds of {profile} reached this situation: {case}",
+                report.seeds
+            );
             warn(format_args!("this case never occurred: {case}"));
         }
     }
@@ -48,8 +54,9 @@ impl<P: Protocol + 'static> Simulation<P> {
     /// Prints warnings to standard error about anything that could not be checked.
     ///
     /// # Panics
-    /// If `plan` is not a valid plan, or if it violates a property. The panic message is then the
-    /// report of the violation.
+    /// If `plan` is not a valid plan, if its run does not check the property that it was [saved
+    /// for](Plan::saved_for), or if it violates a property. The panic message is then the report of
+    /// the violation.
     #[track_caller]
     pub fn assert_plan_passes(&self, plan: &str) {
         let no_shrinking = Budget {
@@ -57,12 +64,18 @@ impl<P: Protocol + 'static> Simulation<P> {
             time: Duration::ZERO,
         };
         let failure = Plan::parse(plan.as_bytes()).and_then(|plan| {
+            self.advice(&plan).into_iter().for_each(warn);
             let verdict = self.verdict(&plan)?;
-            if verdict.violation.is_some() {
-                return Failure::of_plan(self, &plan, no_shrinking, "");
-            }
-            warn_of_undecided(verdict.sometimes.get(UNDECIDED));
-            Ok(None)
+            let Some(Violation { property, text, .. }) = verdict.violation else {
+                report_waivers(&verdict.sometimes);
+                return Ok(skipped_purpose(&plan, &verdict.sometimes));
+            };
+            Ok(Some(
+                match Failure::of_plan(self, &plan, no_shrinking, "")? {
+                    Some(failure) => failure.to_string(),
+                    None => format!("the plan violates {property}, but not in every run: {text}"),
+                },
+            ))
         });
         match failure {
             Ok(None) => {}
@@ -72,7 +85,8 @@ impl<P: Protocol + 'static> Simulation<P> {
     }
 
     /// Returns the first seed that violates a property, with the violation. Use this to test that
-    /// your properties detect an injected bug.
+    /// your properties detect an injected bug. If there is none, prints to standard error what could
+    /// not be checked.
     #[must_use]
     pub fn first_violation(&self, profile: Profile, seeds: Range<u64>) -> Option<(u64, Violation)> {
         self.sweep(profile, seeds).first
@@ -85,7 +99,12 @@ impl<P: Protocol + 'static> Simulation<P> {
             jobs: 1,
             time: None,
         };
-        sweep.run(|seed| sweep_seed(self, seed, profile), &mut |_| {})
+        let report = sweep.run(|seed| sweep_seed(self, seed, profile), &mut |_| {});
+        if report.first.is_none() {
+            print_error(&report.waivers.describe(report.seeds));
+            warn_of_undecided(report.sometimes.get(UNDECIDED));
+        }
+        report
     }
 }
 

@@ -1,4 +1,5 @@
 mod faults;
+mod waivers;
 
 use super::*;
 use chatroom_sim::failure::Failure;

@@ -5,7 +5,7 @@ use crate::observer::Violation;
 use chatroom_machine::{Breach, Rule};
 
 /// Returns the property that a breach is reported as. Related rules share a name.
-const fn property(rule: Rule) -> &'static str {
+pub(super) const fn property(rule: Rule) -> &'static str {
     let handles = matches!(
         rule,
         Rule::DeadHandle | Rule::SlotInUse | Rule::GenerationReused | Rule::SlotsNotDense

@@ -9,7 +9,8 @@ use crate::names::Host;
 use crate::observer::{DiskEvent, Ending, Event};
 use crate::plan::{CrashMode, DiskFault};
 use crate::random::Choice;
-use chatroom_machine::{Duration, Machine, VolumeId};
+use crate::waiver::Cause;
+use chatroom_machine::{Duration, Instant, Machine, VolumeId};
 use chatroom_storage::{Batch, Batcher, Disk, Recovered, Store};
 
 /// A host's disk, across all incarnations.
@@ -300,21 +301,22 @@ impl Run<'_> {
             return Ok(());
         };
         if stores {
-            let exemption = if self.disk(host).is_tampered {
-                "exempt: refused files that were replaced or shortened"
+            let cause = if self.disk(host).is_tampered {
+                Cause::DAMAGED_FILES
             } else if self.rollback.has_reached(host) && self.disk(host).in_use.is_some() {
                 // A slot may have been decided twice, and this host outvoted. It must still read
                 // its own files.
-                "exempt: ended after hearing from a host with older files"
+                Cause::DAMAGED_FILES
             } else if self.damage.has_reached(host) {
-                "exempt: refused to run after a damaged byte"
+                Cause::CORRUPTION
             } else if self.world.may_refuse(&reason) {
-                "exempt: refused files that another program wrote"
+                Cause::new("another program wrote the server's files")
             } else {
                 let text = format!("host {host} refuses its own files: {reason}");
                 return self.fail("refused", text);
             };
-            self.exemptions.hit(exemption);
+            let now = Instant::from_micros(self.now);
+            self.waivers.excuse("refused", cause, now);
         }
         self.disk_failed(host, &reason)
     }

@@ -2,10 +2,13 @@
 //! at the end of the run. Intervals are counted in inputs, so a replay checks the same states.
 
 use super::Run;
-use chatroom_machine::Machine;
+use crate::waiver::Cause;
+use chatroom_machine::{Instant, Machine};
 
 /// The name of the call. A panic in it violates `invariant` instead of `panic`.
 pub(super) const CALL: &str = "check_invariants";
+pub(super) const PROPERTY: &str = "invariant";
+pub(super) const TURNED_OFF: Cause = Cause::new("the note invariant-interval is 0");
 
 impl Run<'_> {
     /// Counts an input that a host has handled, and checks its invariants if that is due.
@@ -18,12 +21,27 @@ impl Run<'_> {
         }
     }
 
+    /// Returns the fault that may have broken the assumptions of a host's protocol, if any.
+    fn why_unsound(&self, host: usize) -> Option<Cause> {
+        if self.damage.has_reached(host) {
+            return Some(Cause::CORRUPTION);
+        }
+        self.rollback
+            .has_reached(host)
+            .then_some(Cause::DAMAGED_FILES)
+    }
+
     /// Checks the invariants of a host, if it is up.
     pub(super) fn check_invariants(&mut self, host: usize) {
-        // Corrupted messages and rolled-back files break the assumptions of a correct protocol.
-        let is_exempt = self.damage.has_reached(host) || self.rollback.has_reached(host);
-        if self.invariant_interval.is_none() || is_exempt {
+        if self.invariant_interval.is_none() {
             return;
+        }
+        if let Some(cause) = self.why_unsound(host) {
+            let now = Instant::from_micros(self.now);
+            if (0..self.hosts.len()).all(|host| self.why_unsound(host).is_some()) {
+                self.waivers.waive(PROPERTY, cause, now);
+            }
+            return self.waivers.excuse(PROPERTY, cause, now);
         }
         let last_call = self.last_call;
         if let Some((machine, _)) = self.call(host, CALL) {

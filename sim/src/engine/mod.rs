@@ -32,7 +32,7 @@ use crate::random::Choice;
 use crate::sometimes::Sometimes;
 use crate::sweep::watch::Pulse;
 use chatroom_machine::Instant;
-use chatroom_machine::{Checked, Conn, ListenerId, Machine, RemoteId};
+use chatroom_machine::{Checked, Conn, ListenerId, Machine, RemoteId, Rule};
 use chatroom_storage::Disk;
 use erased::{AnyMachine, AnyObserver, AnyWorld, Shared};
 use flood::{FLOOD, FloodDetector};
@@ -150,9 +150,8 @@ pub struct Outcome<O> {
     pub observer: O,
     /// The faults that took effect, and the requests of clients.
     pub activity: Activity,
-    /// How often a fault excused what would otherwise be a violation of the engine's own
-    /// properties.
-    pub(crate) exemptions: Sometimes,
+    /// The waivers of the engine's own properties.
+    pub waivers: Sometimes,
 }
 
 impl<O> Outcome<O> {
@@ -166,9 +165,17 @@ impl<O> Outcome<O> {
             ended: self.ended,
             observer: part(self.observer)?,
             activity: self.activity,
-            exemptions: self.exemptions,
+            waivers: self.waivers,
         })
     }
+}
+
+/// Returns whether the [`Engine`] checks a property by itself, whatever the protocol.
+#[must_use]
+pub fn is_own_property(property: &str) -> bool {
+    let others = ["panic", "refused", invariants::PROPERTY, FLOOD];
+    let mut rules = Rule::ALL.iter().copied().map(contract::property);
+    others.contains(&property) || rules.any(|name| name == property)
 }
 
 /// One run of one plan.
@@ -181,7 +188,7 @@ impl<O> Outcome<O> {
 /// - `bad-handle`: an action or an accepted connection names an invalid handle, volume or record.
 /// - `refused`: a machine refused its own files, and no fault explains why.
 ///
-/// Any other breach is named after its [`Rule`](chatroom_machine::Rule), such as
+/// Any other breach is named after its [`Rule`], such as
 /// `timeout-not-ahead`, `livelock` or `accept-not-paused`. [`run`](Self::run) also reports `flood`.
 ///
 /// A panic in [`Machine::check_invariants`] violates `invariant`. The engine calls that method
@@ -327,7 +334,7 @@ impl<'a, O: 'a> Engine<'a, O> {
             reporter,
             events,
             now,
-            exemptions,
+            waivers,
             ..
         } = self.run;
         let hash = reporter.hash();
@@ -344,7 +351,7 @@ impl<'a, O: 'a> Engine<'a, O> {
             ended: Instant::from_micros(now),
             observer: observer.into_inner(),
             activity,
-            exemptions,
+            waivers,
         }
     }
 }
@@ -389,7 +396,7 @@ struct Run<'a> {
     damage: Spread,
     /// How far the contents of replaced or shortened files have spread.
     rollback: Spread,
-    exemptions: Sometimes,
+    waivers: Sometimes,
     over: bool,
 }
 
@@ -433,9 +440,15 @@ impl<'a> Run<'a> {
             violation: None,
             damage: Spread::default(),
             rollback: Spread::default(),
-            exemptions: Sometimes::new(),
+            waivers: Sometimes::new(),
             over: false,
         };
+        if engine.invariant_interval.is_none() {
+            let cause = invariants::TURNED_OFF;
+            engine
+                .waivers
+                .waive(invariants::PROPERTY, cause, Instant::ZERO);
+        }
         engine.find_next_change();
         engine
     }
@@ -484,7 +497,7 @@ impl<'a> Run<'a> {
                 }
                 let (host, call) = self.last_call;
                 let (property, context) = match call {
-                    invariants::CALL => ("invariant", format!("on host {host}")),
+                    invariants::CALL => (invariants::PROPERTY, format!("on host {host}")),
                     _ => ("panic", format!("in or after {call} of host {host}")),
                 };
                 self.violation = Some(Violation {

@@ -13,7 +13,7 @@ use crate::subject::Subject;
 use std::cell::RefCell;
 
 /// Marks a plan that awaits a trial run. Its value is the profile.
-pub(super) const NOTE: &str = "trial-run";
+pub(crate) const NOTE: &str = "trial-run";
 
 /// The input of a trial run.
 #[derive(Debug)]

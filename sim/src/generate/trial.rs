@@ -56,25 +56,32 @@ pub(crate) fn resume(subject: &impl Subject, plan: &Plan) -> Option<Plan> {
         let has_power_cuts = plan.notes.contains_key(power_cuts::NOTE);
         return has_power_cuts.then(|| settle(plan.clone()));
     };
-    // A subject that only ever judges given plans may have no generator.
-    let original = profile.parse().ok().and_then(|profile| {
-        let captured = panics::catch(|| draft::capture(subject, plan.seed, profile));
-        Some((profile, captured.ok()?))
-    });
-    Some(match original {
-        Some((profile, (original, draft))) if original == *plan => {
-            complete(
-                subject,
-                (plan.seed, profile),
-                original,
-                draft.as_ref(),
-                false,
-            )
-            .plan
+    // `Plan::check` refuses a note that names no profile.
+    let profile = profile.parse().ok()?;
+    Some(match draft_of(subject, plan, profile) {
+        Some(draft) => {
+            let seed = (plan.seed, profile);
+            complete(subject, seed, plan.clone(), draft.as_ref(), false).plan
         }
         // Nobody can ask the caller what its edits would make of further changes.
-        Some(_) | None => settle(plan.clone()),
+        None => settle(plan.clone()),
     })
+}
+
+/// Returns whether a plan awaits a trial run that [`resume`] has to leave out.
+pub(crate) fn is_lost(subject: &impl Subject, plan: &Plan) -> bool {
+    let profile = plan
+        .notes
+        .get(draft::NOTE)
+        .and_then(|name| name.parse().ok());
+    profile.is_some_and(|profile| draft_of(subject, plan, profile).is_none())
+}
+
+/// Returns what the generator drafts for `plan`, or `None` if the subject generates another plan.
+fn draft_of(subject: &impl Subject, plan: &Plan, profile: Profile) -> Option<Option<Draft>> {
+    // A subject that only ever judges given plans may have no generator.
+    let (original, draft) = panics::catch(|| draft::capture(subject, plan.seed, profile)).ok()?;
+    (original == *plan).then_some(draft)
 }
 
 /// Removes the generator's notes from a plan, and puts its changes in order.

@@ -6,7 +6,8 @@ use crate::lines::{ByLine, LineObserver};
 use crate::names::Client;
 use crate::observer::{Context, Event, Observer, Violation};
 use crate::sometimes::Sometimes;
-use chatroom_machine::Machine;
+use crate::waiver::Cause;
+use chatroom_machine::{Instant, Machine};
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::sync::Arc;
@@ -82,6 +83,7 @@ impl<S: Model> Linearizability<S> {
             completed: 0,
             refused: 0,
             undecided: 0,
+            ended: Instant::ZERO,
         }))
     }
 
@@ -115,6 +117,9 @@ impl<S: Model> Linearizability<S> {
         cases.expect(COMPLETED);
         cases.add(COMPLETED, checker.completed);
         cases.add(UNDECIDED, checker.undecided);
+        if checker.undecided > 0 {
+            cases.waive(PROPERTY, Cause::UNDECIDED, checker.ended);
+        }
         cases
     }
 
@@ -251,6 +256,7 @@ struct Checker<S: Model> {
     completed: u64,
     refused: u64,
     undecided: u64,
+    ended: Instant,
 }
 
 impl<S: Model> Checker<S> {
@@ -383,14 +389,17 @@ impl<M: Machine, S: Model> LineObserver<M> for Checker<S> {
 
     fn observe(
         &mut self,
-        _: &Context<'_, M>,
+        context: &Context<'_, M>,
         event: &Event<'_, M::Event>,
     ) -> Result<(), Violation> {
         match event {
             Event::ClientOpened { client, .. } => {
                 self.pending.remove(client);
             }
-            Event::Over => return self.check_all(),
+            Event::Over => {
+                self.ended = context.now;
+                return self.check_all();
+            }
             _ => {}
         }
         Ok(())

@@ -1,6 +1,7 @@
 //! The limits on a plan, and the error type for invalid plans.
 
-use super::{Change, Direction, DiskFault, Plan, ScheduledChange};
+use super::{Change, Direction, DiskFault, Plan, ScheduledChange, excerpt};
+use crate::generate::{Profile, TRIAL_RUN_NOTE};
 use crate::names::Host;
 use std::fmt;
 
@@ -32,6 +33,14 @@ const DEFAULT_INVARIANT_INTERVAL: u64 = 17;
 pub(crate) const MOST_DOWN_NOTE: &str = "most-down";
 /// The key of the note that sets [`Plan::split_batches`].
 pub(crate) const SPLIT_BATCHES_NOTE: &str = "split-batches";
+pub(super) const NUMERIC_NOTES: [&str; 4] = [
+    FLOOD_LIMIT_NOTE,
+    INVARIANT_INTERVAL_NOTE,
+    MOST_DOWN_NOTE,
+    SPLIT_BATCHES_NOTE,
+];
+/// The key of the note that sets [`Plan::saved_for`].
+pub(crate) const SAVED_FOR_NOTE: &str = "saved-for";
 
 const MAX_BUFFER: u32 = 16 << 20;
 const MAX_BACKLOG: u32 = 65_536;
@@ -154,12 +163,18 @@ impl Plan {
             0,
             MAX_NOTES as u64,
         )?;
-        for key in [
-            FLOOD_LIMIT_NOTE,
-            INVARIANT_INTERVAL_NOTE,
-            MOST_DOWN_NOTE,
-            SPLIT_BATCHES_NOTE,
-        ] {
+        if let Some(value) = self.notes.get(TRIAL_RUN_NOTE)
+            && value.parse::<Profile>().is_err()
+        {
+            let text = format!(
+                "the note {TRIAL_RUN_NOTE} is {:?}, expected a profile. Only version 0.1.3 can add \
+                 the requests and faults that such a note stands for: save the plan there with \
+                 `sim shrink` or `sim run --output`",
+                excerpt(value)
+            );
+            return fault(line_of(&format!("note {TRIAL_RUN_NOTE}")), text);
+        }
+        for key in NUMERIC_NOTES {
             if let Some(value) = self.notes.get(key)
                 && value.parse::<u64>().is_err()
             {

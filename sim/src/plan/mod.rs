@@ -1,6 +1,7 @@
 //! A plan: everything that one run of the simulator does, as plain data. Plans can be printed,
 //! saved, parsed, edited by hand and shrunk.
 
+mod advice;
 mod disk;
 mod limits;
 mod line;
@@ -8,7 +9,7 @@ mod message;
 mod text;
 
 pub use disk::{DiskFamilies, DiskFault, add_disk_faults, add_old_disk};
-pub(crate) use limits::{FLOOD_LIMIT_NOTE, MOST_DOWN_NOTE, SPLIT_BATCHES_NOTE};
+pub(crate) use limits::{FLOOD_LIMIT_NOTE, MOST_DOWN_NOTE, SAVED_FOR_NOTE, SPLIT_BATCHES_NOTE};
 pub use limits::{
     MAX_DRIFT, MAX_EVENTS, MAX_HOSTS, MAX_MOMENT, MAX_NOTE, MAX_NOTES, MAX_SAY, MAX_TEXT,
     PlanError, fault,
@@ -264,16 +265,35 @@ impl Plan {
 
     /// Returns whether the plan flips bits on a link, as in the profile `bytes`. Servers without
     /// checksums may then accept corrupted messages, so a checker should not enforce the protocol's
-    /// guarantees.
+    /// guarantees from [that change](Change::corrupts_link) on.
     #[must_use]
     pub fn corrupts_links(&self) -> bool {
-        let corrupts =
-            |event: &ScheduledChange| matches!(event.change, Change::Damage(_, 1..=1000));
-        self.events.iter().any(corrupts)
+        self.events.iter().any(|event| event.change.corrupts_link())
+    }
+
+    /// Returns the property that the plan violated when it was saved. A replay that does not check
+    /// that property proves nothing, and fails.
+    #[must_use]
+    pub fn saved_for(&self) -> Option<&str> {
+        self.notes.get(SAVED_FOR_NOTE).map(String::as_str)
+    }
+
+    /// Sets [`saved_for`](Self::saved_for), if a note can hold the property's name.
+    pub fn save_for(&mut self, property: &str) {
+        if property.trim() == property && !property.contains(['\n', '\r']) {
+            self.add_note(SAVED_FOR_NOTE, property);
+        }
     }
 }
 
 impl Change {
+    /// Returns whether the change makes a link flip bits. Lost, duplicated and delayed messages are
+    /// values of [`Damage`](Self::Damage) too, but they corrupt nothing.
+    #[must_use]
+    pub const fn corrupts_link(&self) -> bool {
+        matches!(self, Self::Damage(_, 1..=1000))
+    }
+
     /// Returns the client that makes the change, or `None` if it is a change to the grid.
     #[must_use]
     pub fn client(&self) -> Option<Client> {

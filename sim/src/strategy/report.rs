@@ -9,8 +9,9 @@ use crate::subject::Subject;
 use chatroom_machine::Machine;
 use std::path::Path;
 
-/// Saves a failing plan that `runs` runs have shrunk, and returns the report.
-pub(super) fn save(subject: &impl Subject, plan: &Plan, runs: u64, folder: &Path) -> String {
+/// Saves a failing plan that `runs` runs have shrunk, and returns the report. The plan gets the
+/// notes that its file has.
+pub(super) fn save(subject: &impl Subject, plan: &mut Plan, runs: u64, folder: &Path) -> String {
     let no_shrinking = Budget {
         runs: 0,
         ..Budget::default()
@@ -23,7 +24,9 @@ pub(super) fn save(subject: &impl Subject, plan: &Plan, runs: u64, folder: &Path
         Err(error) => return format!("the plan cannot be run: {error}"),
     };
     failure.runs = runs;
-    match failure.save(folder) {
+    let saved = failure.save(folder);
+    plan.clone_from(&failure.plan);
+    match saved {
         Ok(()) => failure.to_string(),
         Err(error) => format!("{failure}\ncannot write {}: {error}", folder.display()),
     }
@@ -56,7 +59,7 @@ impl<M: Machine> Observer<M> for FailsAtTheEnd {
         event: &Event<'_, M::Event>,
     ) -> Result<(), Violation> {
         Violation::unless(!matches!(event, Event::Over), "assertion", [], || {
-            "the test's own assertion fails; a replay runs only the checker, which passes"
+            "the test's own assertion fails; a replay runs only the checker, and so cannot judge it"
                 .to_owned()
         })
     }

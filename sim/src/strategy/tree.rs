@@ -76,7 +76,7 @@ impl<S: Subject> Tree<S> {
         if self.candidate.is_some() {
             return true;
         }
-        let report = report::save(&*self.subject, &self.best, self.runs, &self.folder);
+        let report = report::save(&*self.subject, &mut self.best, self.runs, &self.folder);
         self.stage = Stage::Reported(report);
         !has_failed
     }

@@ -50,6 +50,10 @@ impl<S: Subject + 'static> Subject for Erased<S> {
         S::advice(plan)
     }
 
+    fn known_notes(&self) -> Option<&[&str]> {
+        self.0.known_notes()
+    }
+
     fn sometimes(checker: Self::Judge) -> Sometimes {
         checker.sometimes()
     }

@@ -153,6 +153,10 @@ fn completed_operations_and_undecided_keys_are_counted() {
         assert_eq!(play(&mut checker, script), None);
         assert_eq!(checker.sometimes().get("operation completed"), 3);
         assert_eq!(checker.sometimes().get(UNDECIDED), undecided);
+        let waiver = checker.sometimes().waivers().next();
+        let cause = waiver.map(|waiver| waiver.cause.to_string());
+        let expected = "the search for a linearization exceeded its budget";
+        assert_eq!(cause.as_deref(), (undecided > 0).then_some(expected));
     }
 }
 

@@ -238,11 +238,7 @@ fn an_exemption_covers_one_group_and_one_interval() {
         );
         let buggy = AgentServers::with_injected_bug(AgentType::of::<Fails>("kv"));
         let counts = judge(&buggy, &plan).unwrap().verdict.sometimes;
-        assert_eq!(
-            counts.iter().any(|(name, _)| name.starts_with("exempt: ")),
-            is_exempt,
-            "{fault}"
-        );
+        assert_eq!(counts.waivers().next().is_some(), is_exempt, "{fault}");
     }
 }
 
@@ -343,6 +339,10 @@ fn agents_of_users_may_reply_never_or_with_several_lines() {
             "{seed}"
         );
     }
+    let held_up = plan("keys", &say(1, "get a").repeat(4));
+    let run = judge(&servers, &held_up).unwrap().verdict.sometimes;
+    let mut causes = run.waivers().map(|waiver| waiver.cause.to_string());
+    assert!(causes.any(|cause| cause == "the agent handled a request without replying"));
 }
 
 #[test]

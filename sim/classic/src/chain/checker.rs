@@ -1,8 +1,9 @@
 //! The checker for chain replication. Only [`PROGRESS`] must hold under network faults. The other
-//! properties are checked in plans whose servers only crash, stop and restart.
+//! properties are checked for as long as servers only crash, stop and restart.
 //!
 //! A plan's *heal* is the time at which its faults end.
 
+use crate::causes::BEYOND_CRASHES;
 use crate::kv::{Call, Operation, check_key};
 use chatroom_chain::{Broken, Chain, ChainEvent, Update};
 use chatroom_core::{Node, NodeEvent};
@@ -12,6 +13,7 @@ use chatroom_sim::names::{Client, Host};
 use chatroom_sim::observer::{Context, Event, Violation};
 use chatroom_sim::plan::{Change, Plan};
 use chatroom_sim::sometimes::Sometimes;
+use chatroom_sim::waiver::Cause;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Property: an update that is stable (committed) at any server is at the same position in the
@@ -27,6 +29,8 @@ pub const ONE_CHAIN: &str = "one-chain";
 /// Property: once faults are over, all running servers form one chain with one stable history, and
 /// requests are answered.
 pub const PROGRESS: &str = "progress";
+const AMBIGUOUS_REPLIES: Cause =
+    Cause::new("a client asked for a snapshot, which hides its replies");
 
 /// How long after the last fault the chain must be repaired: the time to notice a silent death, to
 /// start a new chain, and for all to join it.
@@ -90,10 +94,11 @@ fn is_beyond_crashes(change: &Change) -> bool {
 /// The checker for chain replication: observes a run, and checks its safety and progress.
 #[derive(Debug)]
 pub struct Judge {
+    /// Whether servers have only crashed, stopped and restarted so far.
     crashes_only: bool,
-    /// Whether bytes are damaged, or link cuts, clogged links or pauses begin at or after the
-    /// plan's heal and so may never end.
-    may_stay_broken: bool,
+    heal: Instant,
+    /// Why the chain need not be repaired by the end of the run, if it need not.
+    stays_broken: Option<Cause>,
     replicas: BTreeMap<Host, Replica>,
     /// The longest history that was stable since the chain was started.
     stable: Vec<Update>,
@@ -122,25 +127,15 @@ impl Judge {
             CASES.into_iter().for_each(|case| sometimes.expect(case));
         }
         Self {
-            crashes_only,
-            may_stay_broken: plan.events.iter().any(|event| {
-                matches!(event.change, Change::Damage(..))
-                    || event.at >= plan.phases.heal
-                        && matches!(
-                            event.change,
-                            Change::Cut(_) | Change::Clog(_) | Change::Pause(_)
-                        )
-            }),
+            crashes_only: true,
+            heal: plan.phases.heal,
+            stays_broken: None,
             replicas: BTreeMap::new(),
             stable: Vec::new(),
             unanswered: BTreeMap::new(),
             calls: BTreeMap::new(),
             unchecked: BTreeSet::new(),
-            last_fault: if crashes_only {
-                Instant::ZERO
-            } else {
-                plan.phases.heal
-            },
+            last_fault: Instant::ZERO,
             last_request: Instant::ZERO,
             sometimes,
         }
@@ -287,11 +282,43 @@ impl Judge {
         })
     }
 
-    fn check_end(&self, now: Instant, step: u64) -> Result<(), Violation> {
-        if self.may_stay_broken
-            || now < self.last_fault + REPAIR
-            || now < self.last_request + ANSWER
+    fn changed(&mut self, now: Instant, change: &Change) -> Result<(), Violation> {
+        if !is_beyond_crashes(change) {
+            return Ok(());
+        }
+        self.last_fault = self.last_fault.max(self.heal);
+        if change.corrupts_link() {
+            self.stays_broken = Some(Cause::CORRUPTION);
+        } else if let Change::Damage(_, 1..) = change {
+            // Nothing repeats a message that a standing session has lost.
+            self.stays_broken.get_or_insert(BEYOND_CRASHES);
+        } else if now >= self.heal
+            && matches!(change, Change::Cut(_) | Change::Clog(_) | Change::Pause(_))
         {
+            self.stays_broken.get_or_insert(Cause::LASTING_FAULT);
+        }
+        // The fault explains no reply that came before it.
+        self.check_replies(now)?;
+        self.crashes_only = false;
+        for property in [PROPAGATION, ACKNOWLEDGED, LINEARIZABLE, ONE_CHAIN] {
+            self.sometimes.waive(property, BEYOND_CRASHES, now);
+        }
+        Ok(())
+    }
+
+    fn check_replies(&mut self, now: Instant) -> Result<(), Violation> {
+        for (song, calls) in self.calls.iter().filter(|_| self.crashes_only) {
+            if !check_key(song, calls, &mut self.sometimes)? {
+                self.sometimes.waive(LINEARIZABLE, Cause::UNDECIDED, now);
+            }
+        }
+        Ok(())
+    }
+
+    fn check_end(&mut self, now: Instant, step: u64) -> Result<(), Violation> {
+        let is_early = now < self.last_fault + REPAIR || now < self.last_request + ANSWER;
+        if let Some(cause) = self.stays_broken.or(is_early.then_some(Cause::EARLY_END)) {
+            self.sometimes.waive(PROGRESS, cause, now);
             return Ok(());
         }
         let Some((one, first)) = self.replicas.first_key_value() else {
@@ -343,6 +370,10 @@ impl LineObserver<Server> for Judge {
         let call = self.add_call(context.step, &line);
         if line == "snapshot" {
             self.unchecked.insert(client);
+            for property in [ACKNOWLEDGED, LINEARIZABLE] {
+                self.sometimes
+                    .excuse(property, AMBIGUOUS_REPLIES, context.now);
+            }
             self.unanswered.remove(&client);
         }
         // These get no reply, or one that can overtake others.
@@ -414,10 +445,9 @@ impl LineObserver<Server> for Judge {
             | Event::ClientLost { client, .. } => {
                 self.unanswered.remove(client);
             }
+            Event::Change { change } => return self.changed(context.now, change),
             Event::Over => {
-                for (song, calls) in self.calls.iter().filter(|_| self.crashes_only) {
-                    check_key(song, calls, &mut self.sometimes)?;
-                }
+                self.check_replies(context.now)?;
                 return self.check_end(context.now, context.step);
             }
             _ => {}

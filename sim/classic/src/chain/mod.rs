@@ -59,6 +59,10 @@ impl Subject for ChainServers {
         refused::<Chain>(plan).into_iter().collect()
     }
 
+    fn known_notes(&self) -> Option<&[&str]> {
+        Some(&[])
+    }
+
     fn sometimes(mut checker: Self::Judge) -> Sometimes {
         checker.observer().sometimes()
     }

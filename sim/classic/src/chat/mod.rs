@@ -166,6 +166,10 @@ impl<M: Chat, F: Fn(Config) -> M + Clone> Subject for ChatServers<F> {
         unfinished_lines(plan).into_iter().chain(refused).collect()
     }
 
+    fn known_notes(&self) -> Option<&[&str]> {
+        Some(&setup::NOTES)
+    }
+
     fn sometimes(checker: Judge) -> Sometimes {
         checker.into_sometimes()
     }

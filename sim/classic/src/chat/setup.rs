@@ -19,6 +19,20 @@ const MAX_LATENCY: u64 = 5_000;
 const MAX_JITTER: u64 = 20_000;
 const MAX_TIMER_LATE: u64 = 20_000;
 
+/// The notes that [`Setup::of`] reads.
+pub(super) const NOTES: [&str; 10] = [
+    "text",
+    "unidentified",
+    "masters",
+    "accepts",
+    "high-water",
+    "lag",
+    "replies",
+    "watch",
+    "log",
+    "no-hello",
+];
+
 /// The limits of every server in a run, and the profile of the plan.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Setup {
@@ -98,6 +112,17 @@ fn check_bounds(plan: &Plan) -> Result<(), PlanError> {
                     drifts.end(),
                     super::judge::DETECTION_LIMIT.as_micros() / 1000,
                     chatroom_chat::HEARTBEAT.as_micros() / 1000,
+                ),
+            );
+        }
+        if matches!(event.change, Change::Damage(_, 1..)) && !event.change.corrupts_link() {
+            return fault(
+                0,
+                format!(
+                    "at {}: {:?} is a fault of a single message, expected none for the chat, whose \
+                     sessions count their messages",
+                    event.at.as_micros(),
+                    event.change.to_string()
                 ),
             );
         }

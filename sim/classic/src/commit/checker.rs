@@ -5,7 +5,8 @@
 
 use super::generate::{LAST, LAST_REQUEST};
 use super::taint::Taint;
-use super::up_sets::UpSets;
+use super::up_sets::{UP_SETS, UpSets};
+use crate::causes::BEYOND_CRASHES;
 use crate::monitor::{CommitDecoder, Monitor};
 use crate::slow;
 use chatroom_commit::{
@@ -19,6 +20,7 @@ use chatroom_sim::names::{Client, Host};
 use chatroom_sim::observer::{Context, Ending, Event, Violation};
 use chatroom_sim::plan::{Change, DiskFault, Plan};
 use chatroom_sim::sometimes::Sometimes;
+use chatroom_sim::waiver::{Cause, PROTOCOL};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// AC1: no two servers decide a transaction differently, and at the end all have the same playlist.
@@ -47,6 +49,17 @@ pub const ANSWERED: &str = "answered";
 /// The name of the coverage counter for split brain: servers that knew of no others formed a second
 /// cluster, and both clusters decided transactions.
 pub const SPLIT: &str = "two grids decided";
+const TWO_GRIDS: Cause = Cause::new("servers that had never met formed two grids");
+/// The properties that compare decisions, which two grids make independently.
+const OF_ONE_GRID: [&str; 7] = [
+    AGREEMENT,
+    REVERSAL,
+    VALIDITY,
+    NON_TRIVIALITY,
+    DURABILITY,
+    LAST_TO_FAIL,
+    ANSWERED,
+];
 
 /// The time after the end of all faults within which servers may still start or exit. A later start
 /// or exit waives all checks at the end of the run.
@@ -202,10 +215,9 @@ pub struct Judge {
     failures: u64,
     /// Whether anything happened that may cause an abort.
     may_abort: bool,
-    /// Whether the end of the run is not quiet: a server started or ended after the time by which
-    /// it should have been back, a decision or the last request is too recent, or a server that is
-    /// exempt from the checks still runs.
-    unsettled: bool,
+    /// Whether a server started or ended after the time by which it should have been back.
+    is_late: bool,
+    suspicion: Duration,
     /// The time of the last decision.
     last_decision: Instant,
     monitor: Option<Monitor<CommitDecoder>>,
@@ -243,13 +255,6 @@ impl Judge {
             }
         }
         let crashes_only = plan.events.iter().all(|event| is_tolerated(&event.change));
-        // Three-phase commit treats a server as failed if its disk takes longer than the suspicion
-        // timeout.
-        let suspicion = slow::times(plan).suspicion;
-        let mut changes = plan.events.iter().map(|event| &event.change);
-        let fails = changes.any(
-            |change| matches!(change, Change::Disk(_, DiskFault::Slow(by)) if *by >= suspicion),
-        );
         Self {
             hosts: plan.hosts,
             heal: plan.phases.heal,
@@ -277,8 +282,9 @@ impl Judge {
             last_change: Instant::ZERO,
             last_to_fail: None,
             failures: 0,
-            may_abort: !crashes_only || faults.is_none() && fails,
-            unsettled: false,
+            may_abort: false,
+            is_late: false,
+            suspicion: slow::times(plan).suspicion,
             last_decision: Instant::ZERO,
             monitor: None,
             up_sets: faults.is_none().then(|| UpSets::new(plan.hosts)),
@@ -297,10 +303,28 @@ impl Judge {
         core::mem::take(&mut self.sometimes)
     }
 
-    /// Returns whether what a server does from now on may break the properties.
+    /// Returns why what a server does from now on may break the properties, if it may.
+    fn taint_of(&self, host: Host) -> Option<Cause> {
+        let of_all = self.taints_all().then_some(Cause::CORRUPTION);
+        self.taint.of(host).or(of_all)
+    }
+
+    /// A damaged byte closes its link, and three-phase commit takes a closed link for a crash.
+    fn taints_all(&self) -> bool {
+        self.faults.is_none() && self.taint.has_damage()
+    }
+
     fn is_exempt(&self, host: Host) -> bool {
-        // A damaged byte closes its link, and three-phase commit takes a closed link for a crash.
-        self.taint.covers(host) || self.faults.is_none() && self.taint.has_damage()
+        self.taint_of(host).is_some()
+    }
+
+    /// Returns whether a change lets transactions abort although nobody votes NO.
+    fn may_cause_aborts(&self, change: &Change) -> bool {
+        // Three-phase commit treats a server as failed if its disk takes longer than the suspicion
+        // timeout.
+        let stalls =
+            matches!(change, Change::Disk(_, DiskFault::Slow(by)) if *by >= self.suspicion);
+        !is_tolerated(change) || self.faults.is_none() && stalls
     }
 
     /// Returns the note that ends a report of different decisions.
@@ -361,6 +385,10 @@ impl Judge {
         {
             self.split = true;
             self.sometimes.hit(SPLIT);
+            for property in OF_ONE_GRID {
+                self.sometimes
+                    .waive(property, TWO_GRIDS, self.last_decision);
+            }
         }
         self.open.remove(&decision.txn);
         let seen = SeenDecision {
@@ -427,18 +455,31 @@ impl Judge {
         Violation::unless(same, property, events, || text + self.crash_only_note())
     }
 
-    /// Checks everything that must hold at the end, unless the run is still unsettled.
-    fn check_end<P: Replica>(&mut self, context: &Context<'_, Node<P>>) -> Result<(), Violation> {
+    /// Returns whether servers may still be busy at `now`, the end of the run.
+    fn is_unsettled(&self, now: Instant) -> bool {
         // A transaction may wait for four syncs in a row.
         let quiet = QUIET_PERIOD + Duration::from_micros(self.slow.as_micros() * 2 / 5);
-        self.unsettled |= context.now.since(self.last_decision) < quiet
-            || context.now <= self.heal + Duration::from_micros(LAST_REQUEST) + self.slow;
+        self.is_late
+            || now.since(self.last_decision) < quiet
+            || now <= self.heal + Duration::from_micros(LAST_REQUEST) + self.slow
+    }
+
+    /// Checks everything that must hold at the end, unless the run is still unsettled.
+    fn check_end<P: Replica>(&mut self, context: &Context<'_, Node<P>>) -> Result<(), Violation> {
         let hosts = (0..self.hosts).map(Host);
         let live: Vec<_> = hosts
             .filter_map(|host| Some((host, context.machine(host)?.protocol())))
             .collect();
         // A tainted server that still runs may keep the others from finishing.
-        self.unsettled |= live.iter().any(|(host, _)| self.is_exempt(*host));
+        let tainted = live.iter().find_map(|(host, _)| self.taint_of(*host));
+        if let Some(cause) = tainted.or(self.is_unsettled(context.now).then_some(Cause::EARLY_END))
+        {
+            self.sometimes.waive(TERMINATION, cause, context.now);
+            self.sometimes.waive(DURABILITY, cause, context.now);
+            // Decisions were compared, but the final playlists are not.
+            self.sometimes.excuse(AGREEMENT, cause, context.now);
+            return Ok(());
+        }
         let mut expected = BTreeMap::new();
         for seen in self.committed.values() {
             match &seen.decision.op {
@@ -454,23 +495,16 @@ impl Judge {
         for (host, undecided, playlist) in &lists {
             if let Some(txn) = undecided {
                 let text = format!("server {host} has not decided {txn}");
-                Violation::unless(self.unsettled, TERMINATION, [step], || text)?;
+                Violation::unless(false, TERMINATION, [step], || text)?;
             }
             let one = lists[0].0;
             let first = &lists[0].2;
+            Violation::unless(playlist == first, AGREEMENT, [step], || {
+                let note = self.crash_only_note();
+                format!("server {one} ends with {first:?}, server {host} with {playlist:?}{note}")
+            })?;
             Violation::unless(
-                self.unsettled || playlist == first,
-                AGREEMENT,
-                [step],
-                || {
-                    let note = self.crash_only_note();
-                    format!(
-                        "server {one} ends with {first:?}, server {host} with {playlist:?}{note}"
-                    )
-                },
-            )?;
-            Violation::unless(
-                self.unsettled || self.split || *playlist == expected,
+                self.split || *playlist == expected,
                 DURABILITY,
                 [step],
                 || {
@@ -496,7 +530,10 @@ impl Judge {
                 acceptors.count() > faults as usize
             }
         };
-        if self.unsettled || !enough {
+        if !enough {
+            // Only the transactions that had begun were checked.
+            self.sometimes
+                .excuse(TERMINATION, Cause::TOO_FEW_SERVERS, context.now);
             return Ok(());
         }
         for (host, server) in &live {
@@ -594,8 +631,7 @@ impl<P: Replica> LineObserver<Node<P>> for Judge {
         if let Some(up_sets) = &mut self.up_sets {
             if matches!(event, Event::Change { change } if !is_tolerated(change)) && up_sets.stop()
             {
-                self.sometimes
-                    .hit("exempt: UP sets, after a fault other than a crash");
+                self.sometimes.waive(UP_SETS, BEYOND_CRASHES, context.now);
             }
             up_sets.observe(context, event)?;
         }
@@ -613,18 +649,23 @@ impl Judge {
         context: &Context<'_, Node<P>>,
         event: &Event<'_, NodeEvent>,
     ) -> Result<(), Violation> {
-        if let Some(exemption) = self.taint.observe(event) {
-            self.sometimes.hit(exemption);
+        match self.taint.observe(event) {
+            Some(_) if self.taints_all() => {
+                self.sometimes
+                    .waive(PROTOCOL, Cause::CORRUPTION, context.now)
+            }
+            Some(cause) => self.sometimes.excuse(PROTOCOL, cause, context.now),
+            None => {}
         }
         let late = context.now > self.heal + RESTART_LIMIT;
         match event {
             Event::Started { who } => {
-                self.unsettled |= late;
+                self.is_late |= late;
                 self.up.insert(who.host);
                 self.last_change = context.now;
             }
             Event::Ended { who, how } => {
-                self.unsettled |= late;
+                self.is_late |= late;
                 self.may_abort = true;
                 self.up.remove(&who.host);
                 if *how == Ending::Done {
@@ -644,6 +685,7 @@ impl Judge {
             } => {
                 self.asked.remove(client);
             }
+            Event::Change { change } => self.may_abort |= self.may_cause_aborts(change),
             Event::Over => return self.check_end(context),
             Event::Emitted {
                 who,

@@ -9,7 +9,7 @@
 //! durable, or received a message from an exempt server. The other servers' decisions are still
 //! checked, and so are their final playlists unless an exempt server still runs. With three-phase
 //! commit, the first corrupted byte exempts all servers, because it may close a link, which acts as
-//! a partition. The sweep reports how often each exemption applied.
+//! a partition. The verdict has a waiver for each of these.
 
 mod checker;
 mod explored;
@@ -165,6 +165,10 @@ impl<P: Replica<Options = Options<Broken>>> Subject for Playlists<P> {
 
     fn advice(plan: &Plan) -> Vec<String> {
         refused::<P>(plan).into_iter().collect()
+    }
+
+    fn known_notes(&self) -> Option<&[&str]> {
+        Some(&["commit", PIPELINE, slow::NOTE])
     }
 
     fn sometimes(mut checker: ByLine<Judge>) -> Sometimes {

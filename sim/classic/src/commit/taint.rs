@@ -9,11 +9,8 @@ use chatroom_machine::VolumeId;
 use chatroom_sim::names::Host;
 use chatroom_sim::observer::{DiskEvent, Event};
 use chatroom_sim::plan::{Change, DiskFault, Plan};
+use chatroom_sim::waiver::Cause;
 use std::collections::{BTreeMap, BTreeSet};
-
-const DAMAGED: &str = "exempt: a server acted on a damaged byte";
-const ROLLED_BACK: &str = "exempt: a server started with older files";
-const MISLED: &str = "exempt: a server heard from one with older files";
 
 /// The lines by which peers detect a rollback. They carry nothing of the protocol.
 const GREETINGS: [&[u8]; 3] = [b"ping", b"hello ", b"age "];
@@ -23,15 +20,15 @@ const GREETINGS: [&[u8]; 3] = [b"ping", b"hello ", b"age "];
 struct Stream {
     bytes: Vec<u8>,
     /// The offset from which the sender was tainted, and why its receiver then is.
-    tainted_from: Option<(usize, &'static str)>,
+    tainted_from: Option<(usize, Cause)>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Taint {
     /// Whether the plan corrupts bytes or rolls files back. Otherwise nothing is tracked.
     is_possible: bool,
-    /// The tainted servers, each with the name of its exemption.
-    reasons: BTreeMap<Host, &'static str>,
+    /// The tainted servers, each with the cause.
+    reasons: BTreeMap<Host, Cause>,
     /// The bytes sent so far, by link and sender.
     streams: BTreeMap<(u64, Host), Stream>,
     /// The servers whose files were replaced or shortened.
@@ -50,7 +47,7 @@ const fn may_roll_back(fault: DiskFault) -> bool {
 impl Taint {
     pub(super) fn new(plan: &Plan) -> Self {
         let is_possible = plan.events.iter().any(|event| {
-            matches!(event.change, Change::Damage(..))
+            event.change.corrupts_link()
                 || matches!(event.change, Change::Disk(_, fault) if may_roll_back(fault))
         });
         Self {
@@ -59,30 +56,32 @@ impl Taint {
         }
     }
 
-    pub(super) fn covers(&self, host: Host) -> bool {
-        self.reasons.contains_key(&host)
+    pub(super) fn of(&self, host: Host) -> Option<Cause> {
+        self.reasons.get(&host).copied()
     }
 
     pub(super) fn has_damage(&self) -> bool {
-        self.reasons.values().any(|reason| *reason == DAMAGED)
+        self.reasons
+            .values()
+            .any(|reason| *reason == Cause::CORRUPTION)
     }
 
-    /// Returns the name of the exemption, if the event taints a server that was not tainted yet.
-    pub(super) fn observe<N>(&mut self, event: &Event<'_, N>) -> Option<&'static str> {
+    /// Returns the cause, if the event taints a server that was not tainted yet.
+    pub(super) fn observe<N>(&mut self, event: &Event<'_, N>) -> Option<Cause> {
         if !self.is_possible {
             return None;
         }
         let (host, reason) = self
             .follow_disks(event)
             .or_else(|| self.follow_links(event))?;
-        if self.covers(host) {
+        if self.reasons.contains_key(&host) {
             return None;
         }
         self.reasons.insert(host, reason);
         Some(reason)
     }
 
-    fn follow_disks<N>(&mut self, event: &Event<'_, N>) -> Option<(Host, &'static str)> {
+    fn follow_disks<N>(&mut self, event: &Event<'_, N>) -> Option<(Host, Cause)> {
         match event {
             Event::Change {
                 change: Change::Disk(host, fault),
@@ -107,7 +106,7 @@ impl Taint {
                     if self.durable.insert((who.host, volume), next) > Some(next)
                         && self.tampered.contains(&who.host) =>
                 {
-                    return Some((who.host, ROLLED_BACK));
+                    return Some((who.host, Cause::DAMAGED_FILES));
                 }
                 _ => {}
             },
@@ -116,17 +115,16 @@ impl Taint {
         None
     }
 
-    fn follow_links<N>(&mut self, event: &Event<'_, N>) -> Option<(Host, &'static str)> {
+    fn follow_links<N>(&mut self, event: &Event<'_, N>) -> Option<(Host, Cause)> {
         if let Event::Sent {
             who, link, bytes, ..
         } = *event
         {
             let stream = self.streams.entry((link, who.host)).or_default();
             if let Some(&reason) = self.reasons.get(&who.host) {
-                let passed_on = if reason == DAMAGED { DAMAGED } else { MISLED };
                 stream
                     .tainted_from
-                    .get_or_insert((stream.bytes.len(), passed_on));
+                    .get_or_insert((stream.bytes.len(), reason));
             }
             stream.bytes.extend_from_slice(bytes);
         }
@@ -145,7 +143,7 @@ impl Taint {
         let start = offset as usize;
         let end = offset as usize + bytes.len();
         if stream.bytes[start..end] != *bytes {
-            return Some((who.host, DAMAGED));
+            return Some((who.host, Cause::CORRUPTION));
         }
         let (from, reason) = stream.tainted_from?;
         let mut line_ends = (start.max(from)..end).filter(|at| stream.bytes[*at] == b'\n');

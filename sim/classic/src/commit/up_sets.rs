@@ -12,7 +12,7 @@ use chatroom_sim::observer::{Context, DiskEvent, Event, Violation};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Property: the stored UP sets lead a recovery to the server that failed last.
-const UP_SETS: &str = "up-sets";
+pub(super) const UP_SETS: &str = "up-sets";
 
 const LOG: VolumeId = VolumeId(0);
 

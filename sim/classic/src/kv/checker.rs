@@ -1,15 +1,16 @@
 //! The properties that every run of the replicated key-value store must have.
 
-use super::changes::Changes;
-use super::fencing::Fencing;
+use super::changes::{Changes, WATCH};
+use super::fencing::{FENCING, Fencing};
 use super::generate::LAST_COMMANDS;
-use super::ids::Ids;
-use super::leases::Leases;
+use super::ids::{Ids, UNIQUE};
+use super::leases::{EXPIRY, LEASE, Leases};
 use super::linear::{Call, Operation, check_key, parse_operation};
-use super::losses::{Doubt, Losses};
+use super::losses::Losses;
 use super::replies::{Pending, REPLY, Replies};
+use crate::causes::SLOW_CHANGE;
 use crate::monitor::{LogDecoder, Monitor};
-use crate::paxos::{Availability, LAST, PROGRESS, PROGRESS_BOUND};
+use crate::paxos::{Availability, Doubt, LAST, PROGRESS, PROGRESS_BOUND};
 use crate::slow;
 use chatroom_machine::{Duration, Instant, Machine};
 use chatroom_paxos::reasons::Unanswered;
@@ -19,6 +20,7 @@ use chatroom_sim::names::Client;
 use chatroom_sim::observer::{Context, Event, Violation};
 use chatroom_sim::plan::Plan;
 use chatroom_sim::sometimes::Sometimes;
+use chatroom_sim::waiver::{Cause, PROTOCOL};
 use std::collections::BTreeMap;
 
 /// Property: there is an order of all operations that explains every answer, and in which each
@@ -27,6 +29,9 @@ pub const LINEARIZABLE: &str = "linearizable";
 /// Property: a command that is repeated in a session gets the same answer each time. That it also
 /// took effect only once follows from [`LINEARIZABLE`], which counts all its calls as one.
 pub const ONCE: &str = "once";
+/// The properties that compare a reply with the earlier ones of its history.
+const OF_HISTORY: [&str; 6] = [LINEARIZABLE, ONCE, WATCH, FENCING, LEASE, EXPIRY];
+const INTERRUPTED_RESTORE: Cause = Cause::new("the restore of a backup was interrupted");
 
 /// A request and its reply.
 #[derive(Clone, Copy, Debug)]
@@ -139,7 +144,7 @@ impl Judge {
         }
         Self {
             availability: Availability::new(plan),
-            losses: Losses::new(plan),
+            losses: Losses::default(),
             settled: plan.phases.heal
                 + Duration::from_micros(LAST_COMMANDS)
                 + slow::allowance(plan),
@@ -166,24 +171,32 @@ impl Judge {
     }
 
     /// Checks whether the answers so far are linearizable.
-    fn check_answers(&mut self) -> Result<(), Violation> {
+    fn check_answers(&mut self, now: Instant) -> Result<(), Violation> {
         for (key, ops) in self.histories.iter().flat_map(|history| &history.ops) {
             let is_decided = check_key(key, ops, &mut self.sometimes)?;
             self.sometimes.add("judged a key", is_decided.into());
+            if !is_decided {
+                self.sometimes.waive(LINEARIZABLE, Cause::UNDECIDED, now);
+            }
         }
         Ok(())
     }
 
-    /// Returns whether the group must answer once it has settled.
-    fn is_healthy(&self) -> bool {
-        self.losses.doubt.is_none() && self.availability.has_majority()
+    /// Returns why the group need not answer once it has settled, if it need not.
+    fn why_unhealthy(&self) -> Option<Cause> {
+        let doubt = self.availability.doubt().map(Doubt::cause);
+        doubt.or_else(|| self.availability.why_stalled())
     }
 
     /// Checks at the end of a run that no request has waited too long.
     fn check_unanswered(&mut self, now: Instant) -> Result<(), Finding> {
-        let is_healthy = self.is_healthy();
+        let unhealthy = self.why_unhealthy();
         let bound = self.bound;
-        if is_healthy {
+        if let Some(cause) = unhealthy {
+            self.sometimes.waive(PROGRESS, cause, now);
+        } else if now < self.settled + bound {
+            self.sometimes.waive(PROGRESS, Cause::EARLY_END, now);
+        } else {
             self.sometimes.hit("judged progress");
             for (client, request) in self.replies.pending() {
                 let is_late = request.sent >= self.settled && now.since(request.sent) >= bound;
@@ -197,13 +210,12 @@ impl Judge {
             if now.since(since.max(self.settled)) < bound {
                 continue;
             }
-            if is_healthy {
+            let Some(cause) = unhealthy else {
                 let why = format!("client {client} has no reply to {:?}", request.line);
                 return Err(Finding::new(REPLY, why));
-            }
+            };
             // While a server knows a leader, its timeout is longer than a run.
-            self.sometimes
-                .hit("exempt: a request still waits, and no majority is certain");
+            self.sometimes.excuse(REPLY, cause, now);
         }
         Ok(())
     }
@@ -220,21 +232,17 @@ impl Judge {
     /// Checks an error in reply to an operation that was sent after the group had settled.
     fn check_late_error(&mut self, client: Client, exchange: &Exchange<'_>) -> Result<(), Finding> {
         let reply = exchange.reply;
-        if reply.strip_prefix("error ") == Some(KeyValue::RESTORING)
-            && self.histories[exchange.history].is_restoring
-        {
-            self.sometimes
-                .hit("exempt: unavailable after an interrupted restore");
-        } else if !self.is_healthy() {
-            self.sometimes
-                .hit("exempt: an error, and no majority is certain");
-        } else if self.is_replacing_leader(exchange) {
-            self.sometimes
-                .hit("exempt: no quorum after the leader's removal, over slow links or disks");
-        } else {
+        let is_restoring = reply.strip_prefix("error ") == Some(KeyValue::RESTORING)
+            && self.histories[exchange.history].is_restoring;
+        let cause = is_restoring
+            .then_some(INTERRUPTED_RESTORE)
+            .or(self.why_unhealthy())
+            .or(self.is_replacing_leader(exchange).then_some(SLOW_CHANGE));
+        let Some(cause) = cause else {
             let why = format!("client {client} got {reply:?} although a majority is up");
             return Err(Finding::new(PROGRESS, why));
-        }
+        };
+        self.sometimes.excuse(PROGRESS, cause, exchange.received);
         Ok(())
     }
 
@@ -246,8 +254,8 @@ impl Judge {
         now: Instant,
     ) -> Result<Option<Pending>, Finding> {
         let request = self.replies.pair(client, reply, now);
-        if let Some(doubt @ Doubt::Damaged) = self.losses.doubt {
-            self.sometimes.hit(doubt.exemption());
+        if self.availability.doubt() == Some(Doubt::Damaged) {
+            self.sometimes.waive(PROTOCOL, Cause::CORRUPTION, now);
             return Ok(None);
         }
         let request = request?;
@@ -272,15 +280,19 @@ impl Judge {
         {
             self.check_late_error(client, &exchange)?;
         }
-        let healthy_since = self.is_healthy().then_some(self.settled);
+        let healthy_since = self.why_unhealthy().is_none().then_some(self.settled);
         let history = &mut self.histories[request.history];
         let sometimes = &mut self.sometimes;
-        let doubt = history.final_doubt.or(self.losses.doubt);
-        if doubt < Some(Doubt::RolledBack) {
+        let doubt = history.final_doubt.or(self.availability.doubt());
+        if doubt == Some(Doubt::RolledBack) {
+            sometimes.waive(UNIQUE, Cause::DAMAGED_FILES, now);
+        } else {
             self.ids.check(&exchange, sometimes)?;
         }
         if let Some(doubt) = doubt {
-            sometimes.add(doubt.exemption(), u64::from(!is_error));
+            for property in OF_HISTORY.into_iter().filter(|_| !is_error) {
+                sometimes.waive(property, doubt.cause(), now);
+            }
             return Ok(None);
         }
         history.fencing.check(&exchange, sometimes)?;
@@ -412,13 +424,16 @@ impl Judge {
     ) -> Result<(), Violation> {
         self.availability.observe(context.now, event);
         self.replies.observe(event);
-        let has_ended = self.losses.observe(event, &self.availability);
-        if self.losses.doubt.is_none() {
+        let has_ended = self
+            .losses
+            .observe(event, !self.availability.is_ephemeral());
+        let doubt = self.availability.doubt();
+        if doubt.is_none() {
             self.availability.check_refusal(context, event)?;
         }
         if has_ended {
             if let Some(history) = self.histories.last_mut() {
-                history.final_doubt = self.losses.start_anew();
+                history.final_doubt = doubt;
             }
             self.availability.start_anew();
             self.histories.push(self.empty_history.clone());
@@ -426,7 +441,7 @@ impl Judge {
         }
         match event {
             Event::Over => {
-                self.check_answers()?;
+                self.check_answers(context.now)?;
                 self.check_unanswered(context.now)
                     .map_err(|finding| finding.at(context.step))?;
             }

@@ -2,6 +2,7 @@
 
 use super::checker::{Exchange, Finding};
 use super::ids::used;
+use crate::causes::FAST_CLOCK;
 use crate::slow;
 use chatroom_machine::{Duration, Instant};
 use chatroom_paxos::{ErrorCode, KeyValue, StateMachine};
@@ -216,7 +217,7 @@ impl Leases {
             .iter()
             .filter(|(at, _)| (start..=end).contains(at));
         if jumps.fold(lasted, |sum, (_, by)| sum + *by) >= least {
-            sometimes.hit("exempt: a lease shortened by a clock jump during it");
+            sometimes.excuse(LEASE, FAST_CLOCK, now);
             return Ok(());
         }
         let why = format!(

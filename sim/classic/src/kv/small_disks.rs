@@ -19,7 +19,6 @@ use chatroom_sim::generate::Profile;
 use chatroom_sim::observer::Violation;
 use chatroom_sim::plan::{Plan, PlanError, fault};
 use chatroom_sim::random::Choice;
-use chatroom_sim::sometimes::Sometimes;
 use chatroom_sim::subject::{AnySubject, Judged, Subject};
 use chatroom_sim::sweep::Verdict;
 use chatroom_sim::trace::{Record, Recorder};
@@ -132,7 +131,9 @@ impl<S: Fillable> AnySubject for WithSmallDisks<S> {
     }
 
     fn advice(&self, plan: &Plan) -> Vec<String> {
-        self.0.advice(plan)
+        let mut inner = plan.clone();
+        inner.notes.remove(NOTE);
+        self.0.advice(&inner)
     }
 
     fn log(&self, record: &Record) -> Option<String> {
@@ -182,7 +183,7 @@ impl Scenario<'_> {
         if let Some(violation) = &mut violation {
             violation.events.extend(outcome.steps.checked_sub(1));
         }
-        let mut sometimes = Sometimes::new();
+        let mut sometimes = outcome.waivers;
         sometimes.add("refilled small disks", violation.is_none().into());
         sometimes.activity = outcome.activity;
         let verdict = Verdict {

@@ -1,9 +1,12 @@
 //! Builds the history of one replica group, and checks the rules that need no membership.
 
+use super::PROPERTIES;
 use super::acceptor::{Acceptor, Request};
 use super::facts::{Ballot, Config, Fact, Message, Proposal, Record, Replica};
 use super::history::{Claim, History, Origin};
 use super::{BALLOT, REPORT, earliest, quorums, violated};
+use crate::causes::STATE_LOST;
+use chatroom_machine::Instant;
 use chatroom_sim::names::{Host, Incarnation};
 use chatroom_sim::observer::Violation;
 use chatroom_sim::sometimes::Sometimes;
@@ -70,12 +73,20 @@ impl Group {
     }
 
     /// Returns the earliest violation in the whole run.
-    pub(super) fn finish(&self, config: &Config, sometimes: &mut Sometimes) -> Option<Violation> {
+    pub(super) fn finish(
+        &self,
+        config: &Config,
+        end: Instant,
+        sometimes: &mut Sometimes,
+    ) -> Option<Violation> {
         sometimes.merge(&self.sometimes);
         if self.founders.is_empty() {
-            sometimes.hit("exempt: Paxos's rules, after all initial members lost their state");
+            // Other groups are still monitored.
+            for property in PROPERTIES {
+                sometimes.excuse(property, STATE_LOST, end);
+            }
         }
-        let of_quorums = quorums::check(&self.history, config, sometimes);
+        let of_quorums = quorums::check(&self.history, config, end, sometimes);
         earliest(self.violation.clone().into_iter().chain(of_quorums))
     }
 

@@ -23,11 +23,13 @@ pub(crate) mod wire;
 pub(crate) use commit::CommitDecoder;
 pub(crate) use log::LogDecoder;
 
+use chatroom_machine::Instant;
 use chatroom_machine::{Machine, VolumeId};
 use chatroom_sim::names::{Host, Incarnation, Peer};
 use chatroom_sim::observer::{Context, DiskEvent, Event, Violation};
 use chatroom_sim::plan::{Change, DiskFault};
 use chatroom_sim::sometimes::Sometimes;
+use chatroom_sim::waiver::Cause;
 use facts::{Config, Fact, GroupId, Message, Record, Replica};
 use group::Group;
 use std::collections::{BTreeMap, BTreeSet};
@@ -48,6 +50,7 @@ const REPORT: &str = "paxos-report";
 const PROPOSAL: &str = "paxos-proposal";
 /// Property: a decision follows votes in one ballot from a quorum of the slot's members.
 const DECISION: &str = "paxos-decision";
+const PROPERTIES: [&str; 7] = [SYNC, RECOVERY, PROMISE, BALLOT, REPORT, PROPOSAL, DECISION];
 
 /// Translates one protocol into the terms of Paxos, and skips everything else.
 pub trait Decoder {
@@ -83,7 +86,7 @@ pub struct Monitor<D> {
     /// The incarnations that have started with such files.
     suspects: BTreeSet<Incarnation>,
     /// Why the rest of the run is not monitored: Paxos assumes that such a fault never happens.
-    exemption: Option<&'static str>,
+    waived: Option<Cause>,
 }
 
 impl<D: Decoder> Monitor<D> {
@@ -95,7 +98,7 @@ impl<D: Decoder> Monitor<D> {
             syncing: BTreeMap::new(),
             tampered: BTreeSet::new(),
             suspects: BTreeSet::new(),
-            exemption: None,
+            waived: None,
         }
     }
 
@@ -107,9 +110,9 @@ impl<D: Decoder> Monitor<D> {
         sometimes: &mut Sometimes,
     ) -> Result<(), Violation> {
         if let Event::Over = event {
-            return self.finish(sometimes);
+            return self.finish(context.now, sometimes);
         }
-        if self.exemption.is_some() {
+        if self.waived.is_some() {
             return Ok(());
         }
         match *event {
@@ -140,6 +143,11 @@ impl<D: Decoder> Monitor<D> {
             }
             Event::Change { change } => self.follow_fault(change),
             _ => {}
+        }
+        if let Some(cause) = self.waived {
+            for property in PROPERTIES {
+                sometimes.waive(property, cause, context.now);
+            }
         }
         Ok(())
     }
@@ -206,9 +214,7 @@ impl<D: Decoder> Monitor<D> {
 
     fn follow_fault(&mut self, change: &Change) {
         match change {
-            Change::Damage(_, 1..) => {
-                self.exemption = Some("exempt: Paxos's rules, after a link began to flip bits")
-            }
+            _ if change.corrupts_link() => self.waived = Some(Cause::CORRUPTION),
             Change::Disk(host, DiskFault::Lose) => {
                 self.tampered.remove(host);
                 for group in self.groups.values_mut() {
@@ -232,9 +238,7 @@ impl<D: Decoder> Monitor<D> {
         if self.suspects.contains(&who) {
             // Rollback detection usually ends such a server before it takes part.
             if !matches!(fact, Fact::Recovered(_) | Fact::Sent(Message::Disk(_))) {
-                self.exemption = Some(
-                    "exempt: Paxos's rules, after a server took part with old or damaged files",
-                );
+                self.waived = Some(Cause::DAMAGED_FILES);
             }
             return;
         }
@@ -244,15 +248,12 @@ impl<D: Decoder> Monitor<D> {
             .observe(step, who, replica, fact);
     }
 
-    fn finish(&self, sometimes: &mut Sometimes) -> Result<(), Violation> {
-        if let Some(exemption) = self.exemption {
-            sometimes.hit(exemption);
-        }
+    fn finish(&self, end: Instant, sometimes: &mut Sometimes) -> Result<(), Violation> {
         sometimes.expect(quorums::CHECKED_PROPOSAL);
         sometimes.expect(quorums::CHECKED_DECISION);
         let violations = self.groups.iter().filter_map(|(id, group)| {
             let config = self.decoder.config(*id);
-            let mut violation = group.finish(&config, sometimes)?;
+            let mut violation = group.finish(&config, end, sometimes)?;
             if let Some(name) = config.name {
                 violation.text = format!("in {name}, {}", violation.text);
             }

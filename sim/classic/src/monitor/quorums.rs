@@ -6,13 +6,16 @@
 use super::facts::{Ballot, Config, Value};
 use super::history::{Claim, History, Origin, Slot};
 use super::{DECISION, PROPOSAL, violated};
+use chatroom_machine::Instant;
 use chatroom_paxos::Members;
 use chatroom_sim::observer::Violation;
 use chatroom_sim::sometimes::Sometimes;
+use chatroom_sim::waiver::Cause;
 use std::collections::BTreeSet;
 
 pub(super) const CHECKED_PROPOSAL: &str = "monitored a proposal";
 pub(super) const CHECKED_DECISION: &str = "monitored a decision";
+const UNSEEN_DECISION: Cause = Cause::new("an unobserved decision may have changed the members");
 
 /// A membership change takes effect this many slots after its own. This is part of the log's format.
 const CHANGE_DELAY: u64 = 32;
@@ -21,6 +24,7 @@ const CHANGE_DELAY: u64 = 32;
 pub(super) fn check(
     history: &History,
     config: &Config,
+    end: Instant,
     sometimes: &mut Sometimes,
 ) -> Vec<Violation> {
     let mut violations = Vec::new();
@@ -30,7 +34,9 @@ pub(super) fn check(
     let mut undecided = config.first_slot;
     for (&number, slot) in &history.slots {
         if number >= undecided + CHANGE_DELAY {
-            sometimes.hit("exempt: Paxos's quorums, after a decision that was not observed");
+            for property in [PROPOSAL, DECISION] {
+                sometimes.excuse(property, UNSEEN_DECISION, end);
+            }
             break;
         }
         let members = if number < since { previous } else { latest };

@@ -1,11 +1,13 @@
 //! Tracks which servers are up after all faults are over, and so whether progress can be expected.
 
 use super::servers::Group;
+use crate::causes::STATE_LOST;
 use chatroom_machine::{Duration, Instant, Machine};
 use chatroom_paxos::{Members, NodeEvent, PaxosEvent};
 use chatroom_sim::names::Host;
 use chatroom_sim::observer::{Context, Ending, Event, Violation};
 use chatroom_sim::plan::{Change, DiskFault, Plan};
+use chatroom_sim::waiver::Cause;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The time after the end of all faults within which servers may still start or exit. After a later
@@ -16,36 +18,44 @@ const BACK: Duration = Duration::from_millis(400);
 /// new one.
 const REFUSED: &str = "refused";
 
-/// Returns whether nothing can be checked except that servers keep running: bytes are damaged, or
-/// every disk is lost, after which there is a new group.
-pub(crate) fn is_uncheckable(plan: &Plan) -> bool {
-    let mut lost = BTreeSet::new();
-    let damaged = plan.events.iter().any(|event| {
-        if let Change::Disk(host, DiskFault::Lose) = &event.change {
-            lost.insert(*host);
-        }
-        matches!(&event.change, Change::Damage(_, share) if *share > 0)
-    });
-    damaged || lost.len() == usize::from(plan.hosts)
+/// A fault beyond what a replicated log promises to survive. Each variant is graver than the
+/// previous one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Doubt {
+    /// All voters lost their state while other servers ran on, so a reply may be of the old log or
+    /// of a new one.
+    VotersLost,
+    /// An old disk image came back while other faults could hide it.
+    RolledBack,
+    /// Bits are flipped between servers, so any command may turn into another.
+    Damaged,
 }
 
-/// Returns whether the plan has pauses, or link or disk faults besides restoring an old disk image.
-/// They can defeat rollback detection, which needs a peer to have stored that the server had a
-/// later state.
-fn has_other_faults(plan: &Plan) -> bool {
-    plan.events.iter().any(|event| {
-        matches!(event.change, Change::Disk(_, fault) if !matches!(fault, DiskFault::Copy | DiskFault::Restore))
-            || matches!(
-                event.change,
-                Change::Pause(_)
-                    | Change::Cut(_)
-                    | Change::Clog(_)
-                    | Change::Lag(..)
-                    | Change::Connects(..)
-                    | Change::Reset(_)
-                    | Change::HalfOpen(_)
-            )
-    })
+impl Doubt {
+    pub(crate) const fn cause(self) -> Cause {
+        match self {
+            Self::VotersLost => STATE_LOST,
+            Self::RolledBack => Cause::DAMAGED_FILES,
+            Self::Damaged => Cause::CORRUPTION,
+        }
+    }
+}
+
+/// Returns whether a change is a pause, or a fault of a link or disk besides restoring an old disk
+/// image. Those can defeat rollback detection, which needs a peer to have stored that the server had
+/// a later state.
+const fn may_hide_old_disks(change: &Change) -> bool {
+    matches!(change, Change::Disk(_, fault) if !matches!(fault, DiskFault::Copy | DiskFault::Restore))
+        || matches!(
+            change,
+            Change::Pause(_)
+                | Change::Cut(_)
+                | Change::Clog(_)
+                | Change::Lag(..)
+                | Change::Connects(..)
+                | Change::Reset(_)
+                | Change::HalfOpen(_)
+        )
 }
 
 /// Tracks servers that start and end, lost disks, and changes of the members.
@@ -77,12 +87,15 @@ pub(crate) struct Availability {
     is_ephemeral: bool,
     /// Whether any server has learned a decision.
     decided: bool,
-    /// Whether an old copy of a disk may go unnoticed.
+    /// Whether a fault has occurred that may let an old copy of a disk go unnoticed.
     hides_old_disks: bool,
-    /// Whether servers may decide differently than before: an old copy of a disk may have gone
-    /// unnoticed, or at some moment after a decision no server was left that had a vote, so that
-    /// later decisions form a new log. A server without a vote may know parts of the old one.
-    new_log: bool,
+    has_old_disk: bool,
+    /// The hosts that have lost a disk since the group began.
+    lost_disks: BTreeSet<Host>,
+    /// Whether at some moment after a decision no memory-only server was left that had a vote, so
+    /// that later decisions form a new log. A server without a vote may know parts of the old one.
+    has_lost_voters: bool,
+    is_corrupted: bool,
 }
 
 impl Availability {
@@ -102,8 +115,11 @@ impl Availability {
             damaged: None,
             is_ephemeral: Group::of(plan).is_ephemeral,
             decided: false,
-            hides_old_disks: has_other_faults(plan),
-            new_log: false,
+            hides_old_disks: false,
+            has_old_disk: false,
+            lost_disks: BTreeSet::new(),
+            has_lost_voters: false,
+            is_corrupted: false,
         }
     }
 
@@ -113,7 +129,9 @@ impl Availability {
         self.damaged = None;
         self.members_removed = false;
         self.decided = false;
-        self.new_log = false;
+        self.has_old_disk = false;
+        self.lost_disks.clear();
+        self.has_lost_voters = false;
         // As after one loss, progress takes all servers: a new group waits for them.
         self.losses = 1;
     }
@@ -131,6 +149,10 @@ impl Availability {
 
     pub(crate) fn observe(&mut self, now: Instant, event: &Event<'_, NodeEvent>) {
         let late = now > self.heal + BACK;
+        if let Event::Change { change } = event {
+            self.hides_old_disks |= may_hide_old_disks(change);
+            self.is_corrupted |= change.corrupts_link();
+        }
         match *event {
             Event::Started { who } => {
                 self.late |= late;
@@ -142,14 +164,17 @@ impl Availability {
                 self.up.remove(&who.host);
                 if self.is_ephemeral {
                     self.losses += 1;
-                    self.new_log |= self.decided && self.voters() == 0;
+                    self.has_lost_voters |= self.decided && self.voters() == 0;
                 }
             }
             Event::Change {
                 change: &Change::Disk(host, fault),
             } => match fault {
-                DiskFault::Lose if !self.is_ephemeral => self.lose(host),
-                DiskFault::Restore => self.new_log |= self.hides_old_disks && !self.is_ephemeral,
+                DiskFault::Lose if !self.is_ephemeral => {
+                    self.lost_disks.insert(host);
+                    self.lose(host);
+                }
+                DiskFault::Restore => self.has_old_disk = !self.is_ephemeral,
                 DiskFault::Flip(_) | DiskFault::CutFile(_) | DiskFault::LoseFile(_) => {
                     self.damaged = Some(host)
                 }
@@ -198,16 +223,16 @@ impl Availability {
         event: &Event<'_, NodeEvent>,
     ) -> Result<(), Violation> {
         let ended = matches!(event, Event::Ended { how, .. } if *how == Ending::Failed);
-        let excused = !ended || !self.is_ephemeral || self.new_log;
+        let excused = !ended || !self.is_ephemeral || self.has_lost_voters;
         Violation::unless(excused, REFUSED, [context.step], || {
             "a server ended because its state differs, but the group still has its log".to_owned()
         })
     }
 
-    /// Returns whether progress is expected: a majority of the members is up and may vote, and no
-    /// server started or exited late. After one loss of state, or after removals of members, all
-    /// servers must be up. After both, or several losses, this is false.
-    pub(crate) fn has_majority(&self) -> bool {
+    /// Returns whether a majority of the members is up and may vote. After one loss of state, or
+    /// after removals of members, all servers must be up. After both, or several losses, this is
+    /// false.
+    fn has_majority(&self) -> bool {
         let count = match &self.members {
             None => self.hosts,
             Some((_, members)) => members.ids().count(),
@@ -218,7 +243,7 @@ impl Availability {
             (0, true) | (1, false) => self.up.len() == self.hosts,
             _ => false,
         };
-        !self.late && is_whole && self.voters() > count / 2
+        is_whole && self.voters() > count / 2
     }
 
     pub(crate) const fn leader_removed_at(&self) -> Option<Instant> {
@@ -246,9 +271,24 @@ impl Availability {
         }
     }
 
-    /// Returns whether servers may have forgotten what had been decided.
-    pub(crate) const fn has_new_log(&self) -> bool {
-        self.new_log
+    /// Returns the gravest fault so far that exceeds what a replicated log promises to survive.
+    pub(crate) fn doubt(&self) -> Option<Doubt> {
+        if self.is_corrupted {
+            Some(Doubt::Damaged)
+        } else if self.has_old_disk && self.hides_old_disks {
+            Some(Doubt::RolledBack)
+        } else {
+            (self.has_lost_voters || self.lost_disks.len() == self.hosts)
+                .then_some(Doubt::VotersLost)
+        }
+    }
+
+    /// Returns why no progress is expected, if none is.
+    pub(crate) fn why_stalled(&self) -> Option<Cause> {
+        if self.late {
+            return Some(Cause::EARLY_END);
+        }
+        (!self.has_majority()).then_some(Cause::TOO_FEW_SERVERS)
     }
 
     /// Returns a member that forgot everything and has not regained its vote.

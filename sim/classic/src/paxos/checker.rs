@@ -3,7 +3,7 @@
 //! A *slot* is an index of the replicated log. A server's *epoch* increases with each restart. An
 //! *armed* crash is one that a client has scheduled for a given protocol step.
 
-use super::availability::{Availability, is_uncheckable};
+use super::availability::Availability;
 use super::chat::Chat;
 use super::generate::{LAST, LAST_GET, LAST_MESSAGE};
 use super::readers::Readers;
@@ -16,10 +16,13 @@ use chatroom_sim::names::{Client, Host};
 use chatroom_sim::observer::{Context, Event, Violation};
 use chatroom_sim::plan::Plan;
 use chatroom_sim::sometimes::Sometimes;
+use chatroom_sim::waiver::{Cause, PROTOCOL};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The commands that arm a crash at a step which only a leader reaches.
 const LEADING_CRASHES: [&str; 3] = ["crashP1a", "crashP2a", "crashDecision"];
+const ARMED_CRASH: Cause =
+    Cause::new("a server waited to crash as a leader, over slow links or disks");
 
 /// Property: no two servers learn different values for one slot, in any incarnation (one run of a
 /// server).
@@ -59,8 +62,6 @@ pub struct Judge {
     heal: Instant,
     /// How much longer everything may take than usual: see [`slow::allowance`].
     slow: Duration,
-    /// Whether nothing can be checked: see [`is_uncheckable`].
-    uncheckable: bool,
     /// The messages that clients sent, by identity.
     sent: BTreeMap<String, String>,
     /// The values of all slots that any server has learned.
@@ -121,7 +122,6 @@ impl Judge {
             chat,
             heal: plan.phases.heal,
             slow: slow::allowance(plan),
-            uncheckable: is_uncheckable(plan),
             sent: BTreeMap::new(),
             decided: BTreeMap::new(),
             log: Vec::new(),
@@ -261,7 +261,10 @@ impl Judge {
     /// Checks what must hold at the end, if enough servers have been up since the end of all
     /// faults.
     fn check_end(&mut self, now: Instant) -> Result<(), Violation> {
-        if !self.availability.has_majority() {
+        if let Some(cause) = self.availability.why_stalled() {
+            for property in [PROGRESS, ALIKE, DURABILITY] {
+                self.sometimes.waive(property, cause, now);
+            }
             return Ok(());
         }
         self.sometimes.hit("judged progress");
@@ -279,10 +282,16 @@ impl Judge {
         for (client, last) in &self.unacknowledged {
             let (id, sent) = &last.what;
             let waited = now.since(*sent);
-            let excused = !self.availability.is_up(client.host)
-                || waited < PROGRESS_BOUND + self.slow
-                || self.slow > Duration::ZERO && !self.armed.is_empty();
-            Violation::unless(excused, PROGRESS, [last.step], || {
+            if !self.availability.is_up(client.host) {
+                continue;
+            } else if waited < PROGRESS_BOUND + self.slow {
+                self.sometimes.waive(PROGRESS, Cause::EARLY_END, now);
+                continue;
+            } else if self.slow > Duration::ZERO && !self.armed.is_empty() {
+                self.sometimes.excuse(PROGRESS, ARMED_CRASH, now);
+                continue;
+            }
+            Violation::unless(false, PROGRESS, [last.step], || {
                 let (up, of) = self.availability.count();
                 format!(
                     "message {id}, sent to server {} with {up} of {of} servers up, is not \
@@ -378,7 +387,7 @@ impl<M: Machine<Event = NodeEvent>> LineObserver<M> for Judge {
         client: Client,
         line: &[u8],
     ) -> Result<(), Violation> {
-        if self.uncheckable {
+        if self.availability.doubt().is_some() {
             return Ok(());
         }
         let line = String::from_utf8_lossy(line);
@@ -437,8 +446,8 @@ impl Judge {
         event: &Event<'_, NodeEvent>,
     ) -> Result<(), Violation> {
         self.availability.observe(context.now, event);
-        self.uncheckable |= self.availability.has_new_log();
-        if self.uncheckable {
+        if let Some(doubt) = self.availability.doubt() {
+            self.sometimes.waive(PROTOCOL, doubt.cause(), context.now);
             return Ok(());
         }
         self.availability.check_refusal(context, event)?;

@@ -189,6 +189,10 @@ impl<S: Service> Subject for Servers<S> {
         refused::<Paxos<S, Broken>>(plan).into_iter().collect()
     }
 
+    fn known_notes(&self) -> Option<&[&str]> {
+        Some(&[MEMORY.0, SNAPSHOT_NOTE, slow::NOTE])
+    }
+
     fn sometimes(mut checker: ByLine<S::Judge>) -> Sometimes {
         S::sometimes(checker.observer())
     }

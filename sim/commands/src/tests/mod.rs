@@ -7,6 +7,7 @@ mod reports;
 mod saved_plans;
 mod situation;
 mod sweeps;
+mod waivers;
 
 use crate::ServerOptions;
 use chatroom_sim::generate::Profile;

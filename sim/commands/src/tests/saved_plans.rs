@@ -4,9 +4,10 @@
 //!
 //! | note | what must hold |
 //! | --- | --- |
-//! | `finds BUG PROPERTY, …` | with each injected bug, the run violates that property |
+//! | `finds BUG PROPERTY, …` | with each injected bug, the run violates that property, and without it checks it |
 //! | `reaches STEP \| …` | the trace has these [events](super::situation) |
-//! | `counts CASE` | the checker counts this coverage case or exemption |
+//! | `counts CASE` | the checker counts this coverage case |
+//! | `waives CAUSE` | the run has a waiver with this cause |
 //! | `violates PROPERTY` | the run violates it without a bug, which shows a limit of the protocol |
 //!
 //! The plans of earlier releases, under `tests/released`, never change, and have their own tests.
@@ -16,14 +17,17 @@ use super::{Setup, assert_none, with_and_without};
 use crate::findings::Finding;
 use crate::simulations::{Protocol, Simulation};
 use crate::{Choice, ServerOptions};
+use chatroom_machine::Instant;
 use chatroom_sim::explore;
-use chatroom_sim::plan::Plan;
+use chatroom_sim::names::Host;
+use chatroom_sim::plan::{Change, Direction, Plan};
+use chatroom_sim::sometimes::Sometimes;
 use chatroom_sim::trace::Record;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::{env, fs};
 
-const NOTES: [&str; 4] = ["finds", "reaches", "counts", "violates"];
+const NOTES: [&str; 5] = ["finds", "reaches", "counts", "violates", "waives"];
 
 /// The notes of the plans in `docs/exercises`, where they would give the solutions away.
 const EXERCISES: [(&str, &str, &str); 7] = [
@@ -115,15 +119,19 @@ impl Saved {
     /// Checks the run with the right code.
     fn check_correct_run(&self) -> Result<(), String> {
         let subject = self.servers.subject().unwrap();
+        let mut run = Sometimes::new();
         let (records, violation) = if let Some(path) = explore::Path::of(&self.plan).unwrap() {
             let model = self.servers.model().unwrap().unwrap();
             let walked = model.walk(&path.bounds, &path.steps);
             (walked.recorder.records, walked.violation)
-        } else if self.note("reaches").is_some() {
-            let (recorder, violation) = subject.record(&self.plan).unwrap();
-            (recorder.records, violation)
         } else {
-            (Vec::new(), subject.verdict(&self.plan).unwrap().violation)
+            let verdict = subject.verdict(&self.plan).unwrap();
+            run = verdict.sometimes;
+            let recorded = self
+                .note("reaches")
+                .map(|_| subject.record(&self.plan).unwrap());
+            let records = recorded.map(|(recorder, _)| recorder.records);
+            (records.unwrap_or_default(), verdict.violation)
         };
         if violation.as_ref().map(|violation| violation.property) != self.note("violates") {
             return Err(format!("without a bug, its violation is {violation:?}"));
@@ -136,10 +144,19 @@ impl Saved {
                 return Err(format!("it does not reach `{step}`"));
             }
         }
-        if let Some(case) = self.note("counts") {
-            let counted = subject.verdict(&self.plan).unwrap().sometimes;
-            if counted.get(case) == 0 {
-                return Err(format!("it does not count `{case}`, but {counted:?}"));
+        if let Some(case) = self.note("counts").filter(|case| run.get(case) == 0) {
+            return Err(format!("it does not count `{case}`, but {run:?}"));
+        }
+        let is_waived = |cause: &&str| {
+            run.waivers()
+                .any(|waiver| waiver.cause.to_string() == *cause)
+        };
+        if let Some(cause) = self.note("waives").filter(|cause| !is_waived(cause)) {
+            return Err(format!("it has no waiver because {cause}"));
+        }
+        for (_, property) in self.finds() {
+            if let Some(waiver) = run.waivers().find(|waiver| waiver.skips(property)) {
+                return Err(format!("it does not check {property}: {waiver:?}"));
             }
         }
         Ok(())
@@ -190,6 +207,54 @@ pub(super) fn bugs_with_a_plan() -> BTreeSet<String> {
     let plans = Saved::all();
     let found = plans.iter().flat_map(Saved::finds);
     found.map(|(bug, _)| bug.to_owned()).collect()
+}
+
+/// Returns the causes of waivers that a saved plan pins.
+pub(super) fn causes_with_a_plan() -> BTreeSet<String> {
+    let plans = Saved::all();
+    let causes = plans.iter().filter_map(|saved| saved.note("waives"));
+    causes.map(str::to_owned).collect()
+}
+
+#[test]
+fn no_later_fault_hides_a_violation() {
+    let mut problems = Vec::new();
+    for saved in Saved::all() {
+        // These runs are quick, and end when their plans say.
+        let is_classic = saved.path.iter().any(|folder| folder == "classic");
+        let Some((bug, property)) = saved.finds().next().filter(|_| is_classic) else {
+            continue;
+        };
+        let [buggy, _] = with_and_without(&saved.servers, bug);
+        let mut plan = saved.plan.clone();
+        let [from, to] = [0, plan.hosts - 1].map(Host);
+        let both = true;
+        let last = Instant::from_micros(plan.phases.end.as_micros() - 1);
+        let failed = buggy.verdict(&plan).unwrap();
+        // A violation at the very end may be one of liveness, which any fault can explain.
+        if from == to || failed.simulated >= last.as_micros() {
+            continue;
+        }
+        plan.push(last, Change::Damage(Direction { from, to, both }, 1));
+        let violation = buggy.verdict(&plan).unwrap().violation;
+        if violation.map(|violation| violation.property) != Some(property) {
+            problems.push(saved.path.display().to_string());
+        }
+    }
+    assert_none(problems, "A waiver must begin only when its cause occurs.");
+}
+
+#[test]
+fn no_plan_has_a_note_that_nothing_reads() {
+    let problems = Saved::all().into_iter().flat_map(|saved| {
+        let advice = saved.servers.subject().unwrap().advice(&saved.plan);
+        let of_notes = advice.into_iter().filter(|line| line.contains("the note"));
+        of_notes.map(move |line| format!("{}: {line}", saved.path.display()))
+    });
+    assert_none(
+        problems,
+        "Correct the note, or add it to the subject's known notes.",
+    );
 }
 
 #[test]

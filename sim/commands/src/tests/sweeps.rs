@@ -46,6 +46,11 @@ fn checking_a_trial_run_is_like_checking_its_plan() {
         for seed in 0..2 {
             let swept = sweep_seed(&*subject, seed, Profile::Crash);
             let plan = subject.plan(seed, Profile::Crash);
+            let advice = subject.advice(&plan);
+            assert!(
+                advice.iter().all(|line| !line.contains("the note")),
+                "{advice:?}"
+            );
             let replayed = subject.verdict(&plan).unwrap();
             assert_eq!(swept.events, replayed.events, "{options:?}, seed {seed}");
             assert_eq!(swept.sometimes.activity, replayed.sometimes.activity);

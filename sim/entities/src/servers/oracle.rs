@@ -11,17 +11,23 @@ mod tolerance;
 
 use super::exerciser::PEEK;
 use super::extras::is_progress;
-use super::quota::EVENT_OVERHEAD;
+use super::quota::{EVENT_OVERHEAD, Quota};
 use crate::effect::{Effect, PendingRequest};
 use crate::feed;
 use crate::grid::HISTORY;
 use crate::history::{DeadLetter, Delivery, Entity, History};
 use crate::message::{Address, Call, Origin, Reply};
 use crate::{Checked, violated};
+use chatroom_machine::Instant;
 use chatroom_sim::plan::{Plan, PlanError};
 use chatroom_sim::sometimes::Sometimes;
+use chatroom_sim::waiver::Cause;
 use std::collections::{BTreeMap, BTreeSet};
 use tolerance::Tolerance;
+
+const FULL_ATTEMPT: Cause = Cause::new("one attempt of a call got `full`, and another took effect");
+const EVICTED: Cause = Cause::new("a half-full shard evicted a dead letter for a newer one");
+const SLOW_SUBSCRIBER: Cause = Cause::new("a subscriber fell behind the retained events");
 
 /// The index of each delivery whose cause has not been found yet.
 type Unexplained<'a> = BTreeMap<&'a Call, usize>;
@@ -31,6 +37,7 @@ pub(super) struct Oracle {
     /// Whether the plan leaves room for all events.
     retains_all: bool,
     tolerance: Tolerance,
+    quota: Quota,
     pub(super) counts: Sometimes,
 }
 
@@ -40,6 +47,7 @@ impl Oracle {
             retained_bytes: HISTORY.get(plan)? as usize,
             retains_all: !plan.notes.contains_key(HISTORY.name),
             tolerance: Tolerance::new(plan),
+            quota: Quota::new(plan)?,
             counts: Sometimes::new(),
         })
     }
@@ -83,6 +91,11 @@ impl Oracle {
         lineage::check(history)
     }
 
+    fn excuse(&mut self, property: &'static str, cause: Cause, history: &History) {
+        self.counts
+            .excuse(property, cause, Instant::from_micros(history.now));
+    }
+
     fn check_requests(&mut self, history: &History, unexplained: &mut Unexplained<'_>) -> Checked {
         for request in &history.requests {
             let reply = request.reply.as_ref();
@@ -100,8 +113,7 @@ impl Oracle {
             } else if history.has_quota && code == "full" {
                 self.counts.hit("refused a call at the quota");
                 if request.attempts > 1 && unexplained.remove(call).is_some() {
-                    self.counts
-                        .hit("exempt: one attempt got `full`, and another took effect");
+                    self.excuse("true-reply", FULL_ATTEMPT, history);
                 }
             } else if code == "failed"
                 && !unexplained.contains_key(call)
@@ -154,29 +166,40 @@ impl Oracle {
                 });
             }
         }
-        let entities = history.entities.values();
-        let letters = entities.flat_map(|entity| entity.dead_letters.iter().flatten());
-        for letter in letters.filter(|letter| letter.origin != "task") {
-            let Some(index) = expected.iter().position(|known| known == letter) else {
+        let letters = || {
+            let entities = history.entities.values();
+            entities.flat_map(|entity| entity.dead_letters.iter().flatten())
+        };
+        let mut is_listed = vec![false; expected.len()];
+        for letter in letters().filter(|letter| letter.origin != "task") {
+            let is_it = |index: &usize| !is_listed[*index] && expected[*index] == *letter;
+            let Some(index) = (0..expected.len()).rfind(is_it) else {
                 return violated(
                     "dead-letters",
                     format!("{letter:?} is listed twice, or did not fail so with nobody listening"),
                 );
             };
-            expected.remove(index);
+            is_listed[index] = true;
             self.counts.hit("kept a dead letter");
         }
-        match expected.first() {
-            None => {}
-            Some(_) if history.has_quota => self
-                .counts
-                .hit("exempt: a full shard evicted a dead letter"),
-            Some(DeadLetter { call, code, .. }) => {
+        let mut with_older_letter = BTreeSet::new();
+        for (DeadLetter { call, code, .. }, is_listed) in expected.iter().zip(is_listed) {
+            let entity = &call.target.entity;
+            if is_listed {
+                with_older_letter.insert(entity);
+                continue;
+            }
+            // A new letter evicts the oldest ones of a key, and only in a shard that is half full.
+            let may_be_evicted = self.quota.may_have_been_half_full(history, &entity.kind)
+                && !with_older_letter.contains(entity)
+                && letters().any(|newer| newer.call.target.entity.kind == entity.kind);
+            if !may_be_evicted {
                 return violated(
                     "dead-letters",
                     format!("{call} got `{code}` with nobody listening, and is no dead letter"),
                 );
             }
+            self.excuse("dead-letters", EVICTED, history);
         }
         Ok(())
     }
@@ -219,8 +242,7 @@ impl Oracle {
                     ),
                 );
             }
-            self.counts
-                .hit("exempt: a subscriber fell behind the retained events");
+            self.excuse("no-gap", SLOW_SUBSCRIBER, history);
         }
         Ok(())
     }

@@ -72,6 +72,13 @@ impl Quota {
         newest.sum()
     }
 
+    /// Returns whether all that was ever stored for a type amounts to half of a shard's quota.
+    pub(super) fn may_have_been_half_full(&self, history: &History, kind: &str) -> bool {
+        let deliveries = history.deliveries.iter();
+        let runs = deliveries.filter(|delivery| delivery.task.entity().kind == kind);
+        upper_bound(history, kind) + runs.count() * (MAX_GROWTH + RECORD_OVERHEAD) >= self.bytes / 2
+    }
+
     /// Returns whether a shard may be full even without the calls that wait in it.
     pub(super) fn may_be_full(&self, history: &History) -> bool {
         let mut kinds = history.entities.keys().map(|address| &address.kind);

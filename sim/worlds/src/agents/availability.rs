@@ -1,22 +1,25 @@
 //! Checks that replica groups stay available and that their error replies are truthful.
 //!
-//! A check is waived if a fault in the plan (the run's schedule) explains the failure. Such an
-//! exemption covers only the groups that one request needs, for one interval, and is counted in the
-//! run's statistics.
+//! A check is waived if a fault in the plan (the run's schedule) explains the failure. Such a waiver
+//! covers only the groups that one request needs, for one interval.
 
 use super::PROGRESS;
 use super::clients::{Exchange, Request};
 use super::faults::Faults;
 use crate::paxos::PROGRESS_BOUND;
 use chatroom_agents::reasons::Unanswered;
-use chatroom_agents::{Dependency, Pending};
+use chatroom_agents::{AgentsEvent, Dependency, Pending};
+use chatroom_classic_worlds::causes::SLOW_CHANGE;
 use chatroom_classic_worlds::slow;
 use chatroom_core::ErrorCode;
 use chatroom_machine::{Duration, Instant};
 use chatroom_sim::observer::Violation;
 use chatroom_sim::plan::Plan;
 use chatroom_sim::sometimes::Sometimes;
+use chatroom_sim::waiver::Cause;
+use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::Arc;
 
 /// Property: an error reply names only a cause that existed, and a request that was reported as
 /// refused never takes effect.
@@ -33,6 +36,12 @@ const NARROW: u32 = 16 << 10;
 /// How many times the bound on one step a reply may take over narrow links, or through other
 /// agents.
 const LONG_WAIT: u64 = 3;
+
+pub(super) const AGENT_REMOVED: Cause = Cause::new("the agent did not exist, or was removed");
+const SLOWER_DISK: Cause =
+    Cause::new("a reply waited for replicas with slower disks than the client's server");
+const SKIPPED: Cause =
+    Cause::new("a replica caught up from a new leader's snapshot over narrow links");
 
 /// Returns the extra time allowed for head-of-line blocking. Replies are sent in order, and the
 /// client's previous request may be for an agent that is down. That request times out only after
@@ -67,6 +76,10 @@ pub(super) struct Availability {
     /// Maps steps (event numbers) to simulated time: the first step of each instant at which a
     /// server emitted an event.
     moments: Vec<(u64, Instant)>,
+    /// When each server last installed a peer's snapshot of an agent.
+    restored: BTreeMap<(u32, Arc<str>), Instant>,
+    /// When each agent last got a new leader.
+    elected: BTreeMap<Arc<str>, Instant>,
 }
 
 impl Availability {
@@ -79,21 +92,28 @@ impl Availability {
             table_version: 0,
             settled_since: Some(Instant::ZERO),
             moments: vec![(0, Instant::ZERO)],
+            restored: BTreeMap::new(),
+            elected: BTreeMap::new(),
         }
     }
 
-    /// Records the time of `step`, because the reference model identifies events only by step.
-    pub(super) fn note_time(&mut self, step: u64, now: Instant) {
+    /// Records an event that `server` has emitted.
+    pub(super) fn note(&mut self, step: u64, now: Instant, server: u32, event: &AgentsEvent) {
+        // The reference model identifies events only by step.
         if self.moments.last().is_none_or(|(_, last)| *last < now) {
             self.moments.push((step, now));
         }
-    }
-
-    /// Records that a server has installed a version of the placement table.
-    pub(super) fn note_table(&mut self, version: u64, is_settled: bool, now: Instant) {
-        if version > self.table_version {
-            self.table_version = version;
-            self.settled_since = is_settled.then(|| self.settled_since.unwrap_or(now));
+        match event {
+            AgentsEvent::Table(table) if table.version() > self.table_version => {
+                self.table_version = table.version();
+                let since = self.settled_since.unwrap_or(now);
+                self.settled_since = table.is_settled().then_some(since);
+            }
+            AgentsEvent::Restored { agent, .. } => {
+                _ = self.restored.insert((server, agent.clone()), now)
+            }
+            AgentsEvent::Leading { agent, .. } => _ = self.elected.insert(agent.clone(), now),
+            _ => {}
         }
     }
 
@@ -121,14 +141,13 @@ impl Availability {
         groups: &[Dependency],
         server: Option<u32>,
         during: &Range<Instant>,
-    ) -> Option<&'static str> {
+    ) -> Option<Cause> {
         let is_slow = self.slow > Duration::ZERO || self.is_narrow;
         self.faults
             .exemption(groups, server, &self.with_recovery(during))
             .or_else(|| {
                 // A reconfiguration takes many consensus rounds in a row.
-                (is_slow && self.was_changing(groups, during.start))
-                    .then_some("exempt: the group was changing over slow links or disks")
+                (is_slow && self.was_changing(groups, during.start)).then_some(SLOW_CHANGE)
             })
     }
 
@@ -154,6 +173,25 @@ impl Availability {
         })
     }
 
+    /// Returns whether the client's server had to install a snapshot, which contains no replies,
+    /// while a request was open. Simulated servers keep very short logs, so a new leader may lack
+    /// the slots that a replica behind narrow links needs.
+    fn has_skipped(&self, request: &Request) -> bool {
+        let replica = (request.server, request.agent.as_str().into());
+        let restored = self.restored.get(&replica);
+        let recently = self.with_recovery(&(request.sent..request.sent)).start;
+        let elected = self.elected.get(&*request.agent);
+        self.is_narrow && restored >= Some(&request.sent) && elected >= Some(&recently)
+    }
+
+    /// Returns whether a request needs a replica with a slower disk than the client's server, which
+    /// sets its timeout by its own disk.
+    fn waits_for_slower_disk(&self, request: &Request) -> bool {
+        let own = self.faults.disk_delay(request.server);
+        let mut servers = request.groups.iter().flat_map(|group| &group.servers);
+        servers.any(|server| self.faults.disk_delay(*server) > own)
+    }
+
     /// Checks an error that a server sent in place of an agent's reply.
     pub(super) fn check_error(
         &self,
@@ -173,46 +211,41 @@ impl Availability {
             ErrorCode::Uncertain | ErrorCode::Unavailable | ErrorCode::Full
         );
         let exemption = if request.agent_id.is_none() {
-            Some("exempt: the agent did not exist, or was removed")
+            Some(AGENT_REMOVED)
         } else if !is_transient {
             None
         } else if blames_replicas {
             self.faults
                 .exemption(groups, server, &self.with_recovery(&during))
         } else {
-            let is_missed = code == ErrorCode::Uncertain && why == Some(Unanswered::Missed);
-            // A replica whose connections close with each version of the placement table may have
-            // to catch up from a snapshot, which contains no replies.
-            let skipped = is_missed && self.was_changing(groups, request.sent);
-            // So may one that lags when the leader changes: simulated servers keep very short logs.
-            let lagged = is_missed && self.is_narrow;
-            // The client's server can't measure the disks of the agents to which routes lead.
-            let overtaken = code == ErrorCode::Uncertain
-                && why == Some(Unanswered::Deferred)
-                && self.slow > Duration::ZERO;
+            let without_fault = || match why.filter(|_| code == ErrorCode::Uncertain) {
+                Some(Unanswered::Missed) => self.has_skipped(request).then_some(SKIPPED),
+                Some(Unanswered::Deferred) => {
+                    self.waits_for_slower_disk(request).then_some(SLOWER_DISK)
+                }
+                Some(_) | None => None,
+            };
             self.exemption(groups, server, &during)
-                .or(overtaken
-                    .then_some("exempt: a deferred reply timed out over slow links or disks"))
-                .or(skipped.then_some("exempt: a replica of a changing group skipped the reply"))
-                .or(lagged.then_some("exempt: a replica behind narrow links skipped the reply"))
+                .or_else(without_fault)
         };
         let property = if blames_replicas || !is_transient {
             TRUE_ERRORS
         } else {
             PROGRESS
         };
-        exempt_or_fail(exemption, counts, property, exchange.steps(), || {
-            format!("{exchange}, though no fault of the plan explains that")
-        })
+        excuse_or_fail(
+            exemption,
+            exchange.received,
+            counts,
+            property,
+            exchange.steps(),
+            || format!("{exchange}, though no fault of the plan explains that"),
+        )
     }
 
-    /// Checks how long a request has waited since all earlier ones of its client were answered.
-    pub(super) fn check_wait(
-        &self,
-        request: &Request,
-        now: Instant,
-        counts: &mut Sometimes,
-    ) -> Result<(), Violation> {
+    /// Returns how long a request may wait once all earlier ones of its client are answered, and
+    /// when that time is up.
+    pub(super) fn deadline(&self, request: &Request) -> (Duration, Instant) {
         let groups = &request.groups;
         let is_simple = groups
             .iter()
@@ -226,12 +259,29 @@ impl Availability {
             self.bound.times(LONG_WAIT)
         };
         // A new grid first has to elect its leaders and register its disks.
-        let deadline = request.first_in_line.max(Instant::ZERO + self.slow) + limit;
+        (
+            limit,
+            request.first_in_line.max(Instant::ZERO + self.slow) + limit,
+        )
+    }
+
+    /// Checks that a request has not waited beyond its deadline.
+    pub(super) fn check_wait(
+        &self,
+        request: &Request,
+        now: Instant,
+        counts: &mut Sometimes,
+    ) -> Result<(), Violation> {
+        let (limit, deadline) = self.deadline(request);
         if now <= deadline || request.agent_id.is_none() {
             return Ok(());
         }
-        let exemption = self.exemption(groups, Some(request.server), &(request.sent..deadline));
-        exempt_or_fail(exemption, counts, PROGRESS, [request.step], || {
+        let exemption = self.exemption(
+            &request.groups,
+            Some(request.server),
+            &(request.sent..deadline),
+        );
+        excuse_or_fail(exemption, now, counts, PROGRESS, [request.step], || {
             format!("{request} had no reply within {limit}, though its agent had no fault")
         })
     }
@@ -248,6 +298,10 @@ impl Availability {
         let due = earlier(due, self.faults.clock_error(&(due..due + pending.delay)));
         let since = self.time_of(pending.since);
         if since >= due {
+            // A timer that is not due yet is no obligation.
+            if pending.delay == Duration::ZERO {
+                counts.waive(PROGRESS, Cause::EARLY_END, end);
+            }
             return Ok(());
         }
         // All groups share the links, so moving buckets also delay the groups that don't change.
@@ -256,23 +310,24 @@ impl Availability {
             && since >= earlier(due, self.bound.times(LONG_WAIT - 1));
         let exemption = self
             .exemption(&pending.groups, pending.server, &(due..end))
-            .or(is_congested.then_some("exempt: another group was changing over narrow links"));
-        exempt_or_fail(exemption, counts, PROGRESS, [pending.since], || {
+            .or(is_congested.then_some(SLOW_CHANGE));
+        excuse_or_fail(exemption, end, counts, PROGRESS, [pending.since], || {
             pending.text
         })
     }
 }
 
-/// Counts the exemption, or returns a violation if there is none.
-pub(super) fn exempt_or_fail(
-    exemption: Option<&'static str>,
+/// Records a waiver, or returns a violation if it has no cause.
+pub(super) fn excuse_or_fail(
+    cause: Option<Cause>,
+    at: Instant,
     counts: &mut Sometimes,
     property: &'static str,
     steps: impl IntoIterator<Item = u64>,
     text: impl FnOnce() -> String,
 ) -> Result<(), Violation> {
-    if let Some(name) = exemption {
-        counts.hit(name);
+    if let Some(cause) = cause {
+        counts.excuse(property, cause, at);
     }
-    Violation::unless(exemption.is_some(), property, steps, text)
+    Violation::unless(cause.is_some(), property, steps, text)
 }

@@ -83,6 +83,10 @@ impl Subject for Backups {
         Ok((grid, Checker::new(plan, self.0)))
     }
 
+    fn known_notes(&self) -> Option<&[&str]> {
+        Some(&super::generate::NOTES)
+    }
+
     fn sometimes(checker: Checker) -> Sometimes {
         checker.sometimes
     }

@@ -23,6 +23,7 @@ use chatroom_sim::names::{Client, Incarnation, Peer};
 use chatroom_sim::observer::{Context, Event, Violation};
 use chatroom_sim::plan::{Change, DiskFault, Plan};
 use chatroom_sim::sometimes::Sometimes;
+use chatroom_sim::waiver::{Cause, PROTOCOL};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Property: while a replica group has no fault, messages sent to it arrive, its timers fire, and
@@ -30,6 +31,18 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 pub const PROGRESS: &str = "progress";
 /// Property: no server queues more for a peer than its limit, which would close their link.
 const BOUNDED: &str = "bounded";
+/// The properties that the reference model checks.
+const OF_REFERENCE: [&str; 7] = [
+    Reference::AGREEMENT,
+    Reference::DURABILITY,
+    Reference::DELIVERY,
+    Reference::ONCE,
+    Reference::TIMERS,
+    Reference::READS,
+    Reference::ANSWERS,
+];
+const TWO_HANDLERS: Cause = Cause::new("an agent's replicas ran different code");
+const NO_ANSWER: Cause = Cause::new("the agent handled a request without replying");
 
 /// The checker for agents. It compares a run with the [`Reference`] model, which executes the
 /// agents' own code, and independently checks what clients read against the simulator's clock and
@@ -221,10 +234,14 @@ impl Judge {
                 reads.allow_wait(&mut request);
             }
             request.refresh(&self.reference);
+            let (_, deadline) = self.availability.deadline(&request);
+            if end <= deadline {
+                self.sometimes.waive(PROGRESS, Cause::EARLY_END, end);
+            }
             let checked = self
                 .availability
                 .check_wait(&request, end, &mut self.sometimes);
-            self.unless_handlers_differ(&request, checked)?;
+            self.unless_handlers_differ(&request, end, checked)?;
         }
         if let Some(servers) = &self.servers {
             servers.check_end(end, &self.availability.faults, &mut self.sometimes)?;
@@ -240,14 +257,16 @@ impl Judge {
     fn unless_handlers_differ(
         &mut self,
         request: &Request,
+        now: Instant,
         checked: Result<(), Violation>,
     ) -> Result<(), Violation> {
-        if checked.is_err() && self.has_two_handlers && request.agent == "wallet" {
-            self.sometimes
-                .hit("exempt: the group's replicas had different handlers");
-            return Ok(());
+        match checked {
+            Err(violation) if self.has_two_handlers && request.agent == "wallet" => {
+                self.sometimes.excuse(violation.property, TWO_HANDLERS, now);
+                Ok(())
+            }
+            checked => checked,
         }
-        checked
     }
 
     /// Checks that a request has not both taken effect and been refused.
@@ -276,7 +295,7 @@ impl Judge {
             counts.hit("read the history after a deploy");
         }
         let checked = availability.check_wait(&exchange.request, exchange.received, counts);
-        self.unless_handlers_differ(&exchange.request, checked)
+        self.unless_handlers_differ(&exchange.request, exchange.received, checked)
     }
 
     fn count(&mut self, event: &AgentsEvent) {
@@ -310,11 +329,8 @@ impl Judge {
         if let Some(servers) = &mut self.servers {
             servers.emitted(step, now, event);
         }
-        self.availability.note_time(step, now);
-        if let AgentsEvent::Table(table) = event {
-            self.availability
-                .note_table(table.version(), table.is_settled(), now);
-        }
+        let server = who.host.0.into();
+        self.availability.note(step, now, server, event);
         if self.has_two_handlers
             && !matches!(
                 event,
@@ -323,7 +339,6 @@ impl Judge {
         {
             return Ok(());
         }
-        let server = who.host.0.into();
         let answer = self.reference.observe(step, server, event);
         let answer = answer.map_err(|fault: Fault| Violation {
             property: fault.property,
@@ -449,14 +464,13 @@ impl<M: Machine<Event = NodeEvent<AgentsEvent>>> LineObserver<M> for Judge {
             .as_ref()
             .is_some_and(|failed| self.handled.contains_key(&failed.sender));
         if !is_known && is_handled && Unanswered::of_reply(reply) == Some(Unanswered::Deferred) {
-            self.sometimes
-                .hit("exempt: a user's agent handled a request without a reply");
+            self.sometimes.excuse(PROGRESS, NO_ANSWER, received);
         } else if failed.is_some() || is_known && is_transient {
             self.sometimes.hit("an error instead of an answer");
             let checked = self
                 .availability
                 .check_error(&exchange, &mut self.sometimes);
-            self.unless_handlers_differ(&exchange.request, checked)?;
+            self.unless_handlers_differ(&exchange.request, exchange.received, checked)?;
         } else {
             self.sometimes.hit("answered");
         }
@@ -497,6 +511,9 @@ impl Judge {
             Event::Started { who } => {
                 self.availability.faults.started(who.host, context.now);
                 self.has_two_handlers |= is_deployed(self.deploys, who.number);
+                for property in OF_REFERENCE.into_iter().filter(|_| self.has_two_handlers) {
+                    self.sometimes.waive(property, TWO_HANDLERS, context.now);
+                }
             }
             Event::Ended { who, .. } => {
                 self.availability.faults.ended(who.host, context.now);
@@ -509,10 +526,10 @@ impl Judge {
                     Change::Disk(host, DiskFault::Lose) => {
                         self.reference.ended(host.0.into(), true)
                     }
-                    Change::Damage(_, 1..) => {
+                    _ if change.corrupts_link() => {
                         self.is_damaged = true;
                         self.sometimes
-                            .hit("exempt: the rest of a run after a link began to flip bits");
+                            .waive(PROTOCOL, Cause::CORRUPTION, context.now);
                     }
                     _ => {}
                 }

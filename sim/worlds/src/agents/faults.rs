@@ -3,10 +3,12 @@
 
 use super::scenario::initial_servers;
 use chatroom_agents::Dependency;
+use chatroom_classic_worlds::causes::{RECENT_FAULT, STATE_LOST};
 use chatroom_classic_worlds::slow;
 use chatroom_machine::{Duration, Instant};
 use chatroom_sim::names::Host;
 use chatroom_sim::plan::{Change, Connects, DiskFault, MAX_MOMENT, Plan, ScheduledChange};
+use chatroom_sim::waiver::Cause;
 use std::ops::Range;
 
 /// Servers that first start within this time start together, which is no fault.
@@ -15,6 +17,7 @@ const STARTUP: Instant = Instant::from_micros(100_000);
 const AFTERMATH: Duration = Duration::from_millis(400);
 /// How long a new grid needs all of its servers, with fast links and disks.
 const BOOTSTRAP: Duration = Duration::from_millis(990);
+const NO_DETOUR: Cause = Cause::new("a link was cut, and had no steady detour");
 const NEVER: Instant = Instant::from_micros(2 * MAX_MOMENT);
 
 /// The faults of one run.
@@ -217,7 +220,7 @@ impl Faults {
         groups: &[Dependency],
         server: Option<u32>,
         during: &Range<Instant>,
-    ) -> Option<&'static str> {
+    ) -> Option<Cause> {
         let mut running: Vec<_> = server.into_iter().collect();
         for group in groups {
             let before = running.len();
@@ -233,23 +236,23 @@ impl Faults {
                 group.tolerates
             };
             if group.is_lost {
-                return Some("exempt: the group lost most of its disks");
+                return Some(STATE_LOST);
             } else if running.len() - before + tolerates < group.servers.len() {
-                return Some("exempt: a server that the group needs stayed down");
+                return Some(Cause::TOO_FEW_SERVERS);
             }
         }
         if running.iter().any(|id| self.was_down(*id, during)) {
-            return Some("exempt: a server of the group had just ended or started");
+            return Some(RECENT_FAULT);
         }
         let concerns_group = |(ends, time): &&([u32; 2], _)| {
             overlap(time, during) && ends.iter().all(|id| running.contains(id))
         };
         let mut cuts = self.cuts.iter().filter(concerns_group);
         if self.others.iter().any(|fault| concerns_group(&fault)) {
-            Some("exempt: a link, disk or process of the group was faulty")
+            Some(RECENT_FAULT)
         } else {
             cuts.any(|(ends, _)| !self.has_detour(*ends, during))
-                .then_some("exempt: a link of the group was cut, and had no steady detour")
+                .then_some(NO_DETOUR)
         }
     }
 
@@ -278,6 +281,20 @@ impl Faults {
             reached.push(next);
         }
         reached.contains(&to)
+    }
+
+    /// Returns how much longer than usual each commit of a server's disk takes, throughout the run.
+    pub(super) fn disk_delay(&self, server: u32) -> Duration {
+        let lasting = self
+            .plan
+            .events
+            .iter()
+            .filter(|event| event.at >= self.plan.phases.heal);
+        let delays = lasting.filter_map(|event| match event.change {
+            Change::Disk(host, DiskFault::Slow(by)) if u32::from(host.0) == server => Some(by),
+            _ => None,
+        });
+        delays.max().unwrap_or(Duration::ZERO)
     }
 
     /// Returns the moments at which an interval without new faults may begin.

@@ -28,6 +28,20 @@ use chatroom_sim::names::Host;
 use chatroom_sim::plan::Plan;
 use chatroom_sim::random::Choice;
 
+/// The notes above, and those that the other protocols have too.
+pub(super) const NOTES: [&str; 11] = [
+    "chains",
+    "changes",
+    "composition",
+    "deploys",
+    "durability",
+    "high-water",
+    "initial-servers",
+    "peer-lag",
+    "reads",
+    "scenario",
+    slow::NOTE,
+];
 /// The time from the end of all faults to the last messages of each host's clients, in
 /// microseconds.
 const LAST_MESSAGES: u64 = 2_000 * MS;

@@ -1,11 +1,13 @@
 //! Checks locks and leases by the simulator's clock, and that no token or lease id is given out
 //! twice.
 
-use super::availability::{Availability, exempt_or_fail};
+use super::availability::{AGENT_REMOVED, Availability, excuse_or_fail};
 use super::clients::{Exchange, Request};
+use chatroom_classic_worlds::causes::{FAST_CLOCK, STATE_LOST};
 use chatroom_machine::{Duration, Instant};
 use chatroom_sim::observer::Violation;
 use chatroom_sim::sometimes::Sometimes;
+use chatroom_sim::waiver::Cause;
 use std::collections::BTreeMap;
 
 /// Property: a lock never expires early. At least its TTL passes between the holder's request and
@@ -17,6 +19,8 @@ const LOCK_LASTS: &str = "lock-lasts";
 const LOCK_ENDS: &str = "lock-ends";
 /// No lock has the same token twice, and no store the same lease id, whatever state was lost.
 const UNIQUE_IDS: &str = "unique-ids";
+const UNKNOWN_HOLDER: Cause = Cause::new("a request with an unknown outcome may hold the lock");
+const LATE_EXPIRY: Cause = Cause::new("a slow or faulty group may let a lock expire late");
 
 /// How late a lock may expire, with fast links and disks.
 const GRACE: Duration = Duration::from_millis(1_200);
@@ -136,19 +140,24 @@ impl Lock {
                 availability.with_recovery(&(old.request.sent.min(new.request.sent)..new.received));
             let forgetful = new.request.groups.iter().filter(|group| group.may_forget);
             let exemption = if orders.into_iter().any(seems_ended) {
-                Some("exempt: a lock ended early by what a clock gained")
+                Some(FAST_CLOCK)
             } else if new.request.agent_id.is_none() || old.request.agent_id != new.request.agent_id
             {
-                Some("exempt: a lock was removed with its agent")
+                Some(AGENT_REMOVED)
             } else {
                 forgetful
                     .flat_map(|group| &group.servers)
                     .any(|server| faults.was_down(*server, &both))
-                    .then_some("exempt: a lock was lost with a state that nothing stored")
+                    .then_some(STATE_LOST)
             };
-            exempt_or_fail(exemption, counts, LOCK_LASTS, steps, || {
-                format!("{exchange}, while {} still held the lock", old.request)
-            })?;
+            excuse_or_fail(
+                exemption,
+                exchange.received,
+                counts,
+                LOCK_LASTS,
+                steps,
+                || format!("{exchange}, while {} still held the lock", old.request),
+            )?;
         }
         Ok(())
     }
@@ -170,13 +179,21 @@ impl Lock {
             availability.worked_for(&groups, grant.time + GRACE, &(grant.received..request.sent))
         };
         let exemption = if self.uncertain > 0 {
-            Some("exempt: a request with an unknown outcome may hold the lock")
+            Some(UNKNOWN_HOLDER)
         } else {
-            (!self.grants.iter().all(has_ended))
-                .then_some("exempt: a lock ended late in a slow or faulty group")
+            (!self.grants.iter().all(has_ended)).then_some(LATE_EXPIRY)
         };
-        exempt_or_fail(exemption, counts, LOCK_ENDS, exchange.steps(), || {
-            format!("{exchange}, though the time of every holder ran out more than {GRACE} before")
-        })
+        excuse_or_fail(
+            exemption,
+            exchange.received,
+            counts,
+            LOCK_ENDS,
+            exchange.steps(),
+            || {
+                format!(
+                    "{exchange}, though the time of every holder ran out more than {GRACE} before"
+                )
+            },
+        )
     }
 }

@@ -352,6 +352,10 @@ impl<P: Protocol<Event = AgentsEvent> + 'static> Subject for AgentServers<P> {
         refused::<Agents>(plan).into_iter().collect()
     }
 
+    fn known_notes(&self) -> Option<&[&str]> {
+        Some(&generate::NOTES)
+    }
+
     fn sometimes(mut checker: Self::Judge) -> Sometimes {
         checker.observer().sometimes()
     }

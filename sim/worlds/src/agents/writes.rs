@@ -1,8 +1,9 @@
 //! Checks that a store loses no acknowledged write. Clients create keys by `cas KEY - VALUE`, in
 //! any of their spellings, and never change them, so each key has one value for ever.
 
-use super::availability::exempt_or_fail;
+use super::availability::excuse_or_fail;
 use super::clients::Exchange;
+use chatroom_classic_worlds::causes::STATE_LOST;
 use chatroom_sim::observer::Violation;
 use chatroom_sim::sometimes::Sometimes;
 use std::collections::BTreeMap;
@@ -52,10 +53,14 @@ impl Writes {
             return Ok(());
         }
         let may_forget = request.groups.first().is_some_and(|group| group.may_forget);
-        let exemption =
-            may_forget.then_some("exempt: a key was lost with a state that nothing stored");
-        exempt_or_fail(exemption, counts, NO_LOSS, [*since, exchange.step], || {
-            format!("{exchange}, though that key had the value \"{known:.60}\"")
-        })
+        let cause = may_forget.then_some(STATE_LOST);
+        excuse_or_fail(
+            cause,
+            exchange.received,
+            counts,
+            NO_LOSS,
+            [*since, exchange.step],
+            || format!("{exchange}, though that key had the value \"{known:.60}\""),
+        )
     }
 }

@@ -36,6 +36,7 @@ use chatroom_sim::names::{Client, Host, Incarnation};
 use chatroom_sim::observer::{Context, Ending, Event, Observer, Violation};
 use chatroom_sim::plan::{Change, Plan};
 use chatroom_sim::sometimes::Sometimes;
+use chatroom_sim::waiver;
 use client::Request;
 use faults::Faults;
 use members::Members;
@@ -58,6 +59,18 @@ pub const STALL: Duration = Duration::from_millis(300);
 /// The interval at which timing properties are checked, besides at every event that concerns them.
 const SCAN: Duration = Duration::from_millis(20);
 
+/// The properties that rely on what peers receive from each other.
+const OF_INTACT_LINKS: [&str; 8] = [
+    NO_CREATION,
+    NO_DUPLICATION,
+    FIFO,
+    INCARNATION_ORDER,
+    VALIDITY,
+    PREFIX,
+    EMPTY_START,
+    ACCURACY,
+];
+
 /// The chat's checker: verifies the protocol's twelve properties during a run, and counts the
 /// interesting cases that the run covers.
 #[derive(Clone, Debug)]
@@ -70,7 +83,7 @@ pub struct Judge {
     strict: bool,
     /// The servers that send no `hello`, as a bit mask.
     no_hello: u64,
-    /// Whether the plan damages bytes: messages may arrive altered, and identities may be wrong.
+    /// Whether a link has begun to damage bytes: messages may arrive altered, and identities may be wrong.
     damaged: bool,
     /// The state of every server process so far, indexed by host and then by incarnation.
     incarnations: Vec<Vec<IncarnationState>>,
@@ -118,7 +131,6 @@ impl Judge {
             matches!(event.change, Change::Start(_) | Change::Kill(..))
                 || event.change.client().is_some()
         });
-        let damaged = |change: &Change| matches!(change, Change::Damage(_, share) if *share > 0);
         let mut sometimes = Sometimes::new();
         for case in cases::expected(setup.profile) {
             sometimes.expect(case);
@@ -129,7 +141,7 @@ impl Judge {
             strict: only_crashes
                 && setup.limits.lag >= usual.lag
                 && setup.options.log >= Options::default().log,
-            damaged: plan.events.iter().any(|event| damaged(&event.change)),
+            damaged: false,
             limits: setup.limits,
             log_limit: setup.options.log,
             no_hello: setup.no_hello,
@@ -239,6 +251,13 @@ impl Judge {
 
     fn handle_change(&mut self, now: Instant, change: &Change) {
         self.faults.handle_change(now, change);
+        if change.corrupts_link() {
+            self.damaged = true;
+            for property in OF_INTACT_LINKS {
+                self.sometimes
+                    .waive(property, waiver::Cause::CORRUPTION, now);
+            }
+        }
         match change {
             Change::StopReading(client, stopped) => {
                 if let Some(link) = self.clients.get(client)
@@ -466,7 +485,10 @@ impl<M: Chat> Observer<M> for Judge {
             | Event::ClientLost { .. }
             | Event::ClientClosed { .. }
             | Event::Disk { .. } => {}
-            Event::Over => return self.check_end(context),
+            Event::Over => {
+                self.waive_open_detections(now);
+                return self.check_end(context);
+            }
         }
         Ok(())
     }

@@ -4,16 +4,21 @@
 //! The properties are numbered as in docs/reference/guarantees.md.
 
 use super::client::WatchEvent;
+use super::state::Side;
 use super::{
     ACCURACY, AFTERMATH, BOUNDS, COMPLETENESS, Chat, CheckResult, Context, DETECTION_LIMIT, Judge,
     RECONNECT_LIMIT, cases, past, violated,
 };
-use chatroom_chat::{CloseReason, Gauges, Limits};
-use chatroom_machine::{Conn, Instant};
+use crate::causes::RECENT_FAULT;
+use chatroom_chat::{CloseReason, Gauges, HEARTBEAT, Limits};
+use chatroom_machine::{Conn, Duration, Instant};
 use chatroom_sim::names::{Host, Incarnation};
+use chatroom_sim::waiver::Cause;
 
 /// The size allowed for one reply, not counting the log, in bytes.
 const REPLY: u64 = 1024;
+/// More than late timers and jitter can delay a heartbeat.
+const HEARTBEAT_DELAY: Duration = Duration::from_millis(50);
 /// A lag limit below this many bytes is small enough for a simulated run to reach.
 const SMALL_LAG: usize = 1 << 20;
 
@@ -90,20 +95,21 @@ impl Judge {
     }
 
     /// Returns whether faults of two servers, or between them, excuse giving up a link.
-    fn excused(&self, now: Instant, who: Incarnation, other: Incarnation) -> bool {
+    fn excused(&mut self, now: Instant, who: Incarnation, other: Incarnation) -> bool {
         let gone = |who: Incarnation| {
             let state = self.state(who);
             state.ended.is_some() || state.shutting_down
         };
         // A damaged identity can be that of any server.
-        self.damaged
-            || gone(other)
-            || gone(who)
-            || !past(
-                self.faults.last_fault_between(who.host, other.host, now),
-                AFTERMATH,
-                now,
-            )
+        if self.damaged || gone(other) || gone(who) {
+            return true;
+        }
+        let last_fault = self.faults.last_fault_between(who.host, other.host, now);
+        let is_recent = !past(last_fault, AFTERMATH, now);
+        if is_recent {
+            self.sometimes.excuse(ACCURACY, RECENT_FAULT, now);
+        }
+        is_recent
     }
 
     /// Returns whether the only recent fault of two servers is that both were paused over exactly
@@ -243,8 +249,8 @@ impl Judge {
             return Ok(());
         };
         let young = |who: Incarnation| !past(self.state(who).started_at, AFTERMATH, now);
+        let is_young = young(who) || young(other);
         let disagreed = self.members.recently_disagreed(who.host, other.host, now);
-        let late = self.excused(now, who, other) || young(who) || young(other) || disagreed;
         let right = if reason == CloseReason::Contested {
             self.sometimes.hit(cases::CONTESTED);
             self.damaged || self.state(who).up[other.host.index()].is_some()
@@ -252,7 +258,10 @@ impl Judge {
             self.faults.record_loss(who.host, other.host, now);
             self.damaged || disagreed
         } else {
-            late || !matches!(reason, CloseReason::NoGreeting | CloseReason::DialTimeout)
+            !matches!(reason, CloseReason::NoGreeting | CloseReason::DialTimeout)
+                || is_young
+                || disagreed
+                || self.excused(now, who, other)
         };
         if right {
             return Ok(());
@@ -289,6 +298,24 @@ impl Judge {
             );
         }
         Ok(())
+    }
+
+    /// Waives completeness if the run ends while a server still reports a peer as up that has ended
+    /// or missed a heartbeat.
+    pub(super) fn waive_open_detections(&mut self, now: Instant) {
+        let is_open = |[ours, theirs]: [&Side; 2]| {
+            let has_ended = theirs
+                .who
+                .is_some_and(|who| self.state(who).ended.is_some());
+            let is_paused = ours.who.is_some_and(|who| self.faults.is_paused(who.host));
+            ours.up
+                && !is_paused
+                && (has_ended || past(ours.last_received, HEARTBEAT + HEARTBEAT_DELAY, now))
+        };
+        let mut sides = self.links.iter().map(|link| &link.sides);
+        if sides.any(|[one, other]| is_open([one, other]) || is_open([other, one])) {
+            self.sometimes.waive(COMPLETENESS, Cause::EARLY_END, now);
+        }
     }
 
     /// Checks that no peer that is up for a host has been silent for too long.

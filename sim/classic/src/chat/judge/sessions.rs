@@ -13,6 +13,7 @@ use chatroom_chat::HEARTBEAT;
 use chatroom_machine::{Conn, Instant};
 use chatroom_sim::names::Incarnation;
 use chatroom_sim::observer::{Ending, Violation};
+use chatroom_sim::waiver::Cause;
 use core::fmt;
 
 /// The minimum framing of a message on a link, in bytes: `msg`, an id of one digit, two spaces and
@@ -381,6 +382,7 @@ impl Judge {
             return Ok(());
         }
         let mut whole = 0;
+        let mut is_owed = false;
         for (number, link) in self.links.iter().enumerate() {
             let [one, other] = &link.sides;
             if !one.up || !other.up {
@@ -398,6 +400,7 @@ impl Judge {
                 let ours = usize::from(core::ptr::eq(to, other));
                 let next = self.next_number(number, ours, first) + missed;
                 let due = self.state(sender).broadcasts.get(next as usize);
+                is_owed |= due.is_some();
                 let late = due.filter(|broadcast| past(broadcast.at, SETTLED, now));
                 if let Some(broadcast) = late
                     && !in_flight(to, from.sent, broadcast.end.saturating_sub(from.base), now)
@@ -418,6 +421,9 @@ impl Judge {
                     return violated(VALIDITY, text, &[began, broadcast.step, step]);
                 }
             }
+        }
+        if is_owed {
+            self.sometimes.waive(VALIDITY, Cause::EARLY_END, now);
         }
         self.sometimes.add(cases::LASTING_SESSION, whole);
         Ok(())

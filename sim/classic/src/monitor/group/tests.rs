@@ -40,7 +40,11 @@ fn verdict(is_durable: bool, script: &str) -> Option<&'static str> {
             _ => panic!("unknown action: {line}"),
         }
     }
-    Some(group.finish(&config, &mut Sometimes::new())?.property)
+    Some(
+        group
+            .finish(&config, Instant::ZERO, &mut Sometimes::new())?
+            .property,
+    )
 }
 
 /// Checks two continuations of an election and `start`.

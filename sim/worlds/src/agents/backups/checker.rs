@@ -8,15 +8,16 @@ use super::transcript::{Connection, Exchange, Transcript};
 use crate::agents::{Defect, PROGRESS};
 use chatroom_agents::backup::Manifest;
 use chatroom_agents::reasons::ALREADY_RESTORED;
+use chatroom_classic_worlds::causes::RECENT_FAULT;
 use chatroom_machine::{Duration, Instant, Machine};
 use chatroom_sim::engine::Engine;
 use chatroom_sim::observer::{Context, Event, Observer, Violation};
 use chatroom_sim::plan::{Phases, Plan};
 use chatroom_sim::random::Choice;
 use chatroom_sim::sometimes::Sometimes;
+use chatroom_sim::waiver::Cause;
 
-/// Property: a backup has exactly the writes up to some instant after it was requested. One taken
-/// with `@grid backup alone` is exempt.
+/// Property: a backup has exactly the writes up to some instant after it was requested.
 const POINT_IN_TIME: &str = "point-in-time";
 /// Property: after a restore, each message, timer and expiry that was pending takes effect once.
 const RESTORED_ONCE: &str = "restored-once";
@@ -29,6 +30,7 @@ const RECOVERY: Duration = Duration::from_millis(10_000);
 /// failure into a backup that had no time to finish.
 const BACKUP_TIME: Duration = Duration::from_millis(2_000);
 const NO_REPLY: &str = "no reply";
+const ALONE: Cause = Cause::new("a backup was taken without a quorum");
 
 /// Something that each `send` causes once: the agent that counts it, the prefix of the key under
 /// which it does so, and the verb.
@@ -131,12 +133,18 @@ impl Checker {
                     parts: parts.map(Vec::from).collect(),
                 });
             } else {
-                let is_excused = *asked_at < self.phases.heal + RECOVERY
-                    || !self.keeps_quorums
-                    || ending == NO_REPLY && self.phases.end < *asked_at + BACKUP_TIME;
-                require(is_excused, PROGRESS, || {
-                    format!("a backup with a majority of each group ended with: {ending}")
-                })?;
+                let cause = if *asked_at < self.phases.heal + RECOVERY {
+                    RECENT_FAULT
+                } else if !self.keeps_quorums {
+                    Cause::TOO_FEW_SERVERS
+                } else {
+                    let is_recent = self.phases.end < *asked_at + BACKUP_TIME;
+                    require(ending == NO_REPLY && is_recent, PROGRESS, || {
+                        format!("a backup with a majority of each group ended with: {ending}")
+                    })?;
+                    Cause::EARLY_END
+                };
+                self.sometimes.excuse(PROGRESS, cause, *asked_at);
                 self.sometimes.hit("a backup was interrupted");
             }
         }
@@ -185,7 +193,9 @@ impl Checker {
         restored.check_fresh_ids(history)?;
         restored.check_new_messages()?;
         if backup.is_alone {
-            // Such a backup promises no common instant.
+            for property in [POINT_IN_TIME, RESTORED_ONCE] {
+                self.sometimes.excuse(property, ALONE, backup.asked_at);
+            }
             self.sometimes
                 .hit("restored a backup that needed no quorum");
             return Ok(());

@@ -1,0 +1,148 @@
+//! Lists the cause of every waiver in the repository, so that a new one is visible in review. The
+//! assumptions in docs/reference/guarantees.md say the same in a user's words.
+
+use super::saved_plans::causes_with_a_plan;
+use super::{Setup, assert_none};
+use chatroom_sim::subject::sweep_seed;
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
+
+/// What shows that a waiver is needed.
+enum Reached {
+    /// One of the first [`SEEDS`] of a sweep with these options.
+    Sweep(&'static str),
+    /// A saved plan with the note `waives`.
+    Plan,
+    /// A test in this file, whose servers or plan no command offers.
+    Test(&'static str),
+}
+use Reached::{Plan, Sweep, Test};
+
+const SEEDS: u64 = 200;
+const SIMULATION: Reached = Test("sim/simulation/src/tests/waivers.rs");
+
+const WAIVERS: &[(&str, Reached)] = &[
+    ("a backup was taken without a quorum", Plan),
+    (
+        "a client asked for a snapshot, which hides its replies",
+        Plan,
+    ),
+    ("a clock jumped ahead or ran fast", Plan),
+    ("a disk was lost, and `lost_disks` is not set", SIMULATION),
+    ("a fault lasted until the end of the run", Plan),
+    ("a fault other than a crash occurred", Plan),
+    (
+        "a half-full shard evicted a dead letter for a newer one",
+        Plan,
+    ),
+    ("a link corrupted bytes", Sweep("--profile bytes")),
+    ("a link was cut, and had no steady detour", Plan),
+    (
+        "a replica caught up from a new leader's snapshot over narrow links",
+        Plan,
+    ),
+    ("a replica caught up from a snapshot during a change", Plan),
+    ("a reply waited for another agent on a slower disk", Plan),
+    ("a request with an unknown outcome may hold the lock", Plan),
+    (
+        "a server waited to crash as a leader, over slow links or disks",
+        Plan,
+    ),
+    ("a server's files were rolled back or damaged", Plan),
+    ("a server, link or disk had just had a fault", Plan),
+    ("a slow or faulty group may let a lock expire late", Plan),
+    ("a subscriber fell behind the retained events", Plan),
+    ("an agent's replicas ran different code", Plan),
+    ("an unobserved decision may have changed the members", Plan),
+    ("another program wrote the server's files", Plan),
+    ("members were changing over slow links or disks", Plan),
+    (
+        "one attempt of a call got `full`, and another took effect",
+        Plan,
+    ),
+    ("servers that had never met formed two grids", Plan),
+    ("servers that progress may depend on were down", Plan),
+    ("the agent did not exist, or was removed", Plan),
+    ("the agent handled a request without replying", Plan),
+    ("the note invariant-interval is 0", Plan),
+    ("the restore of a backup was interrupted", Plan),
+    ("the run ended before the servers had to recover", Plan),
+    ("the search for a linearization exceeded its budget", Plan),
+    ("the simulation has no property of that name", SIMULATION),
+    ("too many replicas lost their state", Plan),
+];
+
+fn root() -> &'static Path {
+    Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."))
+}
+
+#[test]
+fn every_waiver_is_listed() {
+    let mut paths = vec![root().join("sim")];
+    let mut causes = BTreeSet::new();
+    while let Some(path) = paths.pop() {
+        if path.is_dir() && !path.ends_with("tests") {
+            paths.extend(
+                fs::read_dir(path)
+                    .unwrap()
+                    .map(|entry| entry.unwrap().path()),
+            );
+        } else if path.extension().is_some_and(|ending| ending == "rs") {
+            let source = fs::read_to_string(&path).unwrap();
+            let source = source.replace(": Self = Self::new(\"", "Cause::new(\"");
+            for call in source.split("Cause::new(").skip(1) {
+                causes.insert(call.split('"').nth(1).unwrap().to_owned());
+            }
+        }
+    }
+    let listed = WAIVERS.iter().map(|(cause, _)| (*cause).to_owned());
+    assert_eq!(causes, listed.collect());
+}
+
+#[test]
+fn every_waiver_is_reached() {
+    let with_a_plan = causes_with_a_plan();
+    let is_reached = |cause: &str, reached: &Reached| match reached {
+        Plan => with_a_plan.contains(cause),
+        Test(file) => fs::read_to_string(root().join(file))
+            .unwrap()
+            .contains(cause),
+        Sweep(options) => {
+            let setup = Setup::new(&options.split(' ').collect::<Vec<_>>());
+            let subject = setup.servers.subject().unwrap();
+            (0..SEEDS).any(|seed| {
+                let run = sweep_seed(&*subject, seed, setup.profile).sometimes;
+                run.waivers()
+                    .any(|waiver| waiver.cause.to_string() == cause)
+            })
+        }
+    };
+    let missed = WAIVERS
+        .iter()
+        .filter(|(cause, reached)| !is_reached(cause, reached));
+    assert_none(
+        missed.map(|(cause, _)| (*cause).to_owned()),
+        "Nothing reaches these waivers. Save a plan that does, or remove the waiver.",
+    );
+}
+
+#[test]
+fn faults_of_messages_hide_no_stale_read() {
+    let stale_read = "chatroom-plan 1\nseed 1\nhosts 3\nend 6000000\njitter 0\n\
+        at 0 start 0\nat 0 start 1\nat 0 start 2\nat 500000 open 0/0 1\nat 500000 open 2/0 1\n\
+        at 1000000 cut 0=2\nat 1000000 cut 1=2\n\
+        at 3000000 say 0/0 \"put tea 3\\n\"\nat 5000000 say 2/0 \"get tea\\n\"\n";
+    let setup = Setup::new(&["--protocol", "kv", "--broken", "read-locally"]);
+    let subject = setup.servers.subject().unwrap();
+    for fault in ["lose-message", "duplicate-message", "delay-message"] {
+        let text = format!("{stale_read}at 600000 {fault} 0>1 0\n");
+        let plan = chatroom_sim::plan::Plan::parse(text.as_bytes()).unwrap();
+        let violation = subject.verdict(&plan).unwrap().violation;
+        assert_eq!(
+            violation.map(|violation| violation.property),
+            Some("linearizable"),
+            "{fault}"
+        );
+    }
+}
