@@ -11,6 +11,7 @@ mod hosted;
 mod lifecycle;
 mod messages;
 mod requests;
+mod tracked;
 
 pub(crate) use hosted::Hosted;
 
@@ -280,7 +281,14 @@ impl<P: Protocol> Node<P> {
     /// Returns the protocol's state.
     #[must_use]
     pub const fn protocol(&self) -> &P {
-        &self.inner.protocol.state
+        self.inner.protocol.state.get()
+    }
+
+    /// Returns a number that changes whenever a handler of the protocol runs.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn protocol_changes(&self) -> u64 {
+        self.inner.protocol.state.changes()
     }
 
     /// Returns the totals since the server started.
@@ -322,11 +330,7 @@ impl<P: Protocol> Node<P> {
     /// Returns why this server is not ready, or `None` if it is: see [`Protocol::unready`].
     #[must_use]
     pub fn unready(&self) -> Option<String> {
-        crate::protocol::unready(
-            &self.inner.protocol.state,
-            &self.inner.mesh,
-            &self.inner.volumes,
-        )
+        crate::protocol::unready(self.protocol(), &self.inner.mesh, &self.inner.volumes)
     }
 
     /// Returns the current conditions that need an operator's attention, such as a stalled disk.

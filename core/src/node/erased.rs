@@ -1,5 +1,6 @@
 //! A [`Protocol`] as a trait object, through which the node's logic calls it.
 
+use super::tracked::Tracked;
 use crate::clients::{Clients, SlotRequest};
 use crate::config::Limits;
 use crate::event::CloseReason;
@@ -106,15 +107,17 @@ pub(super) enum Unhandled {
 /// A protocol and its event queue: the only part of a node that depends on the protocol's type.
 #[derive(Clone, Debug, Hash)]
 pub(super) struct Typed<P: Protocol> {
-    pub(super) state: P,
+    pub(super) state: Tracked<P>,
     /// One event for each placeholder in [`Outputs::actions`], in the same order.
     events: VecDeque<P::Event>,
 }
 
 impl<P: Protocol> Typed<P> {
     pub(super) const fn new(state: P) -> Self {
-        let events = VecDeque::new();
-        Self { state, events }
+        Self {
+            state: Tracked::new(state),
+            events: VecDeque::new(),
+        }
     }
 
     /// Takes the event for the placeholder that was just polled.
