@@ -1,7 +1,6 @@
 //! The properties that every run of a chat on the replicated log must have.
 //!
-//! A *slot* is an index of the replicated log. A server's *epoch* increases with each restart. An
-//! *armed* crash is one that a client has scheduled for a given protocol step.
+//! A *slot* is an index of the replicated log. A server's *epoch* increases with each restart.
 
 use super::availability::Availability;
 use super::chat::Chat;
@@ -17,12 +16,7 @@ use chatroom_sim::observer::{Context, Event, Violation};
 use chatroom_sim::plan::Plan;
 use chatroom_sim::sometimes::Sometimes;
 use chatroom_sim::waiver::{Cause, PROTOCOL};
-use std::collections::{BTreeMap, BTreeSet};
-
-/// The commands that arm a crash at a step which only a leader reaches.
-const LEADING_CRASHES: [&str; 3] = ["crashP1a", "crashP2a", "crashDecision"];
-const ARMED_CRASH: Cause =
-    Cause::new("a server waited to crash as a leader, over slow links or disks");
+use std::collections::BTreeMap;
 
 /// Property: no two servers learn different values for one slot, in any incarnation (one run of a
 /// server).
@@ -81,10 +75,6 @@ pub struct Judge {
     /// The last message of each client, until it is acknowledged.
     unacknowledged: BTreeMap<Client, Seen<(String, Instant)>>,
     readers: Readers,
-    /// The servers with an armed crash at a step that only a leader reaches. Until then they don't
-    /// forward their clients' messages, and two of them can depose each other repeatedly while
-    /// disks or links are slow.
-    armed: BTreeSet<Host>,
     /// The log that each server showed at the end.
     last: BTreeMap<Host, Seen<Vec<String>>>,
     availability: Availability,
@@ -132,7 +122,6 @@ impl Judge {
             acknowledged: BTreeMap::new(),
             unacknowledged: BTreeMap::new(),
             readers: Readers::default(),
-            armed: BTreeSet::new(),
             last: BTreeMap::new(),
             availability: Availability::new(plan),
             monitor: None,
@@ -287,9 +276,6 @@ impl Judge {
             } else if waited < PROGRESS_BOUND + self.slow {
                 self.sometimes.waive(PROGRESS, Cause::EARLY_END, now);
                 continue;
-            } else if self.slow > Duration::ZERO && !self.armed.is_empty() {
-                self.sometimes.excuse(PROGRESS, ARMED_CRASH, now);
-                continue;
             }
             Violation::unless(false, PROGRESS, [last.step], || {
                 let (up, of) = self.availability.count();
@@ -358,9 +344,6 @@ impl<M: Machine<Event = NodeEvent>> LineObserver<M> for Judge {
         let line = String::from_utf8_lossy(line);
         if self.chat == Chat::Ordered && line == self.chat.get() {
             self.readers.requested(client);
-        }
-        if LEADING_CRASHES.iter().any(|step| line.starts_with(step)) {
-            self.armed.insert(client.host);
         }
         let Some((id, text)) = self.chat.parse_sent(&line) else {
             return Ok(());
@@ -452,9 +435,6 @@ impl Judge {
         }
         self.availability.check_refusal(context, event)?;
         match event {
-            Event::Ended { who, .. } => {
-                self.armed.remove(&who.host);
-            }
             Event::ClientOpened { client, .. } => self.readers.connect(*client),
             Event::Started { .. } if self.next > 0 => self.sometimes.hit("restarted with a log"),
             Event::Over => self.check_end(context.now)?,

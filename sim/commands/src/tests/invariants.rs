@@ -133,10 +133,11 @@ fn a_plan_can_check_after_every_input() {
 
 #[test]
 fn checks_can_be_turned_off() {
-    assert_eq!(
-        violated(&deposits(&[-1], "note invariant-interval 0")),
-        None
-    );
+    let plan = deposits(&[-1], "note invariant-interval 0");
+    let outcome = Engine::new(&Bank, &plan, ()).run();
+    assert_eq!(outcome.violation, None);
+    let waiver = outcome.waivers.waivers().next().unwrap();
+    assert_eq!(waiver.cause.to_string(), "the note invariant-interval is 0");
     let plan = deposits(&[-1], "");
     let outcome = Engine::new(&Bank, &plan, ()).without_invariants().run();
     assert_eq!(outcome.violation, None);

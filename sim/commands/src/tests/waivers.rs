@@ -10,8 +10,8 @@ use std::path::Path;
 
 /// What shows that a waiver is needed.
 enum Reached {
-    /// One of the first [`SEEDS`] of a sweep with these options.
-    Sweep(&'static str),
+    /// A sweep with these options, within [`SEEDS`] of this seed.
+    Sweep(&'static str, u64),
     /// A saved plan with the note `waives`.
     Plan,
     /// A test in this file, whose servers or plan no command offers.
@@ -19,43 +19,78 @@ enum Reached {
 }
 use Reached::{Plan, Sweep, Test};
 
-const SEEDS: u64 = 200;
+const SEEDS: u64 = 2_000;
+const AGENTS: &str = "--protocol agents";
 const SIMULATION: Reached = Test("sim/simulation/src/tests/waivers.rs");
 
 const WAIVERS: &[(&str, Reached)] = &[
-    ("a backup was taken without a quorum", Plan),
+    (
+        "a backup was taken without a quorum",
+        Sweep(AGENTS, 731_000_012),
+    ),
     (
         "a client asked for a snapshot, which hides its replies",
-        Plan,
+        Sweep("--protocol chain", 0),
     ),
-    ("a clock jumped ahead or ran fast", Plan),
+    (
+        "a clock jumped ahead or ran fast",
+        Sweep(AGENTS, 731_000_099),
+    ),
     ("a disk was lost, and `lost_disks` is not set", SIMULATION),
-    ("a fault lasted until the end of the run", Plan),
-    ("a fault other than a crash occurred", Plan),
+    ("a fault lasted until the end of the run", SIMULATION),
+    (
+        "a fault other than a crash occurred",
+        Sweep("--protocol chain", 0),
+    ),
     (
         "a half-full shard evicted a dead letter for a newer one",
         Plan,
     ),
-    ("a link corrupted bytes", Sweep("--profile bytes")),
-    ("a link was cut, and had no steady detour", Plan),
+    ("a link corrupted bytes", Sweep("--profile bytes", 0)),
+    (
+        "a link was cut, and had no steady detour",
+        Sweep(AGENTS, 731_000_185),
+    ),
     (
         "a replica caught up from a new leader's snapshot over narrow links",
         Plan,
     ),
-    ("a replica caught up from a snapshot during a change", Plan),
-    ("a reply waited for another agent on a slower disk", Plan),
-    ("a request with an unknown outcome may hold the lock", Plan),
     (
-        "a server waited to crash as a leader, over slow links or disks",
+        "a reply waited for replicas with slower disks than the client's server",
         Plan,
     ),
-    ("a server's files were rolled back or damaged", Plan),
-    ("a server, link or disk had just had a fault", Plan),
-    ("a slow or faulty group may let a lock expire late", Plan),
-    ("a subscriber fell behind the retained events", Plan),
-    ("an agent's replicas ran different code", Plan),
-    ("an unobserved decision may have changed the members", Plan),
-    ("another program wrote the server's files", Plan),
+    (
+        "a request with an unknown outcome may hold the lock",
+        Sweep(AGENTS, 731_000_005),
+    ),
+    (
+        "a server's files were rolled back or damaged",
+        Sweep(AGENTS, 731_000_050),
+    ),
+    (
+        "a server, link or disk had just had a fault",
+        Sweep(AGENTS, 731_000_003),
+    ),
+    (
+        "a slow or faulty group may let a lock expire late",
+        Sweep(AGENTS, 731_000_043),
+    ),
+    (
+        "a subscriber fell behind the retained events",
+        Sweep("--protocol entities", 731_000_046),
+    ),
+    (
+        "an agent's replicas ran different code",
+        Sweep(AGENTS, 731_000_020),
+    ),
+    (
+        "an unobserved decision may have changed the members",
+        Test("sim/classic/src/monitor/group/tests.rs"),
+    ),
+    (
+        "another program wrote the server's files",
+        Sweep(AGENTS, 731_000_161),
+    ),
     ("members were changing over slow links or disks", Plan),
     (
         "one attempt of a call got `full`, and another took effect",
@@ -63,12 +98,27 @@ const WAIVERS: &[(&str, Reached)] = &[
     ),
     ("servers that had never met formed two grids", Plan),
     ("servers that progress may depend on were down", Plan),
-    ("the agent did not exist, or was removed", Plan),
-    ("the agent handled a request without replying", Plan),
-    ("the note invariant-interval is 0", Plan),
+    (
+        "the agent did not exist, or was removed",
+        Sweep(AGENTS, 731_000_002),
+    ),
+    (
+        "the agent handled a request without replying",
+        Test("sim/worlds/tests/agents_checkers.rs"),
+    ),
+    (
+        "the note invariant-interval is 0",
+        Test("sim/commands/src/tests/invariants.rs"),
+    ),
     ("the restore of a backup was interrupted", Plan),
-    ("the run ended before the servers had to recover", Plan),
-    ("the search for a linearization exceeded its budget", Plan),
+    (
+        "the run ended before the servers had to recover",
+        SIMULATION,
+    ),
+    (
+        "the search for a linearization exceeded its budget",
+        Test("sim/tests/linearizability/lines.rs"),
+    ),
     ("the simulation has no property of that name", SIMULATION),
     ("too many replicas lost their state", Plan),
 ];
@@ -108,10 +158,10 @@ fn every_waiver_is_reached() {
         Test(file) => fs::read_to_string(root().join(file))
             .unwrap()
             .contains(cause),
-        Sweep(options) => {
+        Sweep(options, first) => {
             let setup = Setup::new(&options.split(' ').collect::<Vec<_>>());
             let subject = setup.servers.subject().unwrap();
-            (0..SEEDS).any(|seed| {
+            (*first..first + SEEDS).any(|seed| {
                 let run = sweep_seed(&*subject, seed, setup.profile).sometimes;
                 run.waivers()
                     .any(|waiver| waiver.cause.to_string() == cause)

@@ -9,6 +9,10 @@ const ELECTED: &str = "0 stores p 1.0; 0 sends p1a 1.0 0; 1 stores p 1.0; 1 send
 
 /// Returns the property that a history in the replicated log's notation violates.
 fn verdict(is_durable: bool, script: &str) -> Option<&'static str> {
+    judge(is_durable, script, &mut Sometimes::new())
+}
+
+fn judge(is_durable: bool, script: &str, run: &mut Sometimes) -> Option<&'static str> {
     let mut decoder = LogDecoder {
         servers: 3,
         is_durable,
@@ -40,11 +44,7 @@ fn verdict(is_durable: bool, script: &str) -> Option<&'static str> {
             _ => panic!("unknown action: {line}"),
         }
     }
-    Some(
-        group
-            .finish(&config, Instant::ZERO, &mut Sometimes::new())?
-            .property,
-    )
+    Some(group.finish(&config, Instant::ZERO, run)?.property)
 }
 
 /// Checks two continuations of an election and `start`.
@@ -198,4 +198,20 @@ fn quorums_follow_changes_of_members_and_disks() {
             "0 sends p2a 1.0 32 x",
         );
     }
+}
+
+#[test]
+fn slots_whose_members_are_unknown_are_reported_as_unchecked() {
+    let causes = |slot| {
+        let mut run = Sometimes::new();
+        let script = format!("{ELECTED}; 0 stores a {slot} 1.0 x");
+        assert_eq!(judge(true, &script, &mut run), None);
+        let causes = run.waivers().map(|waiver| waiver.cause.to_string());
+        causes.collect::<Vec<_>>()
+    };
+    assert!(causes(31).is_empty());
+    assert_eq!(
+        causes(32),
+        ["an unobserved decision may have changed the members"; 2]
+    );
 }
