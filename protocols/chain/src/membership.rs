@@ -100,6 +100,10 @@ pub(crate) struct Status {
 }
 
 impl Status {
+    pub(crate) const fn is_in_chain(&self) -> bool {
+        matches!(self.role, Role::Member | Role::Tail(_))
+    }
+
     const fn view(&self) -> Option<&View> {
         match &self.role {
             Role::Tail(view) => Some(view),

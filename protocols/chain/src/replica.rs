@@ -251,11 +251,18 @@ impl<U: Clone, R: Rules> Replica<U, R> {
     /// Resynchronises with `peer` after a reconnect, since messages may have been lost. Call it on
     /// both ends before any message is exchanged on the new link.
     pub fn relinked(&mut self, peer: u32) {
+        self.forget(peer);
         if self.predecessor == Some(peer) {
             self.upstream = Upstream::default();
         } else if self.successor == Some(peer) {
             self.downstream = Downstream::default();
         }
+    }
+
+    /// Drops what a peer has acknowledged ahead of this replica's configuration. The peer may since
+    /// have joined another chain, whose configurations have the same numbers.
+    pub(crate) fn forget(&mut self, peer: u32) {
+        self.early.remove(&peer);
     }
 
     /// Appends a client's update and returns its number. It has taken effect once it is

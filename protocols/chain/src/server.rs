@@ -416,6 +416,9 @@ impl<R: Rules> Protocol for Chain<R> {
             }
             Line::Replica(message) => self.receive(cx, peer, message)?,
             Line::Status(status) => {
+                if !status.is_in_chain() {
+                    self.replica.forget(peer);
+                }
                 self.membership.handle_status(peer, status);
                 self.reconfigure(cx);
             }
