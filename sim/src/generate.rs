@@ -2,13 +2,15 @@
 //! and a quiet period in which the servers must recover.
 //!
 //! Every protocol gets its faults from this generator. The protocol's [`Commands`] supply the
-//! workload, and say which failures it claims to tolerate. The seed chooses one of five schedules:
+//! workload, and say which failures it claims to tolerate. The seed chooses one of six schedules:
 //!
 //! - *Scattered*: independent faults of all kinds overlap for a few seconds.
 //! - *Storm*: crashes, pauses and partitions come in rounds, with time for progress between them.
 //! - *Majority*: only a bare majority is connected, and its members are exchanged.
 //! - *Absences*: long pauses and partitions come in rounds.
 //! - *Rollback*: one disk is restored from an old image, if [`Commands::notices_old_disks`].
+//! - *Small*: a few conflicting requests meet faults between single messages, if the workload
+//!   has [`Commands::SMALL_RUNS`]. The seed tries several such runs, and keeps the first that fails.
 //!
 //! A [subject](crate::subject) completes all but scattered plans in a *trial run*, in which clients
 //! send a steady stream of requests. With a storm or a majority, the trial run also injects faults
@@ -25,6 +27,7 @@
 mod aim;
 mod data_loss;
 mod draft;
+mod early;
 mod exchanges;
 mod faults;
 mod majority;
@@ -32,9 +35,12 @@ mod messages;
 mod nemesis;
 mod power_cuts;
 mod profile;
+mod race;
 mod rounds;
 mod scattered;
 mod schedule;
+mod small;
+mod steps;
 mod stretch;
 mod traffic;
 pub(crate) mod trial;
@@ -55,7 +61,7 @@ use schedule::Schedule;
 /// A millisecond in microseconds, the unit of a [`PlanBuilder`]'s times.
 pub const MS: u64 = 1000;
 /// When the warm-up ends, in microseconds. The servers start during the warm-up, and faults begin
-/// after it.
+/// after it, unless the workload [tolerates early ones](Commands::tolerates_early_faults).
 pub const WARM_UP: u64 = 1_000 * MS;
 /// The longest time between the heal and the start of a host that is still dead.
 const REVIVAL: u64 = 200 * MS;
@@ -67,14 +73,20 @@ const RECOVERY_TIME: Duration = Duration::from_millis(4_000);
 
 /// A protocol's workload, and the failures that it claims to tolerate.
 ///
-/// Client 0 of a host connects whenever the host starts before the heal. From the heal onwards, the
-/// client connects only after restarts in the `crash` and `stop` fault [`Families`], and not when
-/// the heal revives the host.
+/// Except in small runs, client 0 of a host connects whenever the host starts before the heal. From
+/// the heal onwards, the client connects only after restarts in the `crash` and `stop` fault
+/// [`Families`], and not when the heal revives the host.
 pub trait Commands {
     /// A label mixed into the seed, so that each workload gets different plans for the same seed.
     const NAME: &'static str;
     /// The listener that clients connect to.
     const LISTENER: ListenerId;
+    /// Unless this is 0, some seeds try small runs: this many with three servers, and fewer with more.
+    ///
+    /// A small run has no steady clients, and none of the [`add_requests`](Self::add_requests).
+    /// Instead, clients numbered from 16 send one [`small_request`](Self::small_request) each. The
+    /// last of them read at every server, before and after a restart.
+    const SMALL_RUNS: u8 = 0;
 
     /// Returns `count` valid requests for client `number`, each ending in a newline. The generator
     /// sends some requests just before a crash. To keep the servers busy, it also sends up to 600
@@ -84,6 +96,18 @@ pub trait Commands {
     /// every result is sent. Each call has its own `choice`, from which you should draw any value
     /// that must be unique. A mix of reads and writes finds the most bugs.
     fn burst(&self, number: u8, choice: Choice, count: u64) -> Vec<u8>;
+
+    /// Returns a request for a small run: a read, or else a write. All those of one plan should
+    /// conflict, for example by having the same key.
+    fn small_request(&self, is_read: bool, choice: Choice) -> Vec<u8> {
+        let _ = is_read;
+        self.burst(0, choice, 1)
+    }
+
+    /// Returns whether faults may also strike during the warm-up, from the first moment on.
+    fn tolerates_early_faults(&self) -> bool {
+        false
+    }
 
     /// Returns how many clients of each host, numbered from 0, send requests steadily and reconnect
     /// after a restart. A client slows down while its requests are unanswered.
@@ -190,6 +214,9 @@ pub struct PlanBuilder<'a, C> {
     pub choice: Choice,
     /// When all faults end.
     pub heal: u64,
+    /// Whether this is a [small run](Commands::SMALL_RUNS). Its final requests should then
+    /// write nothing that could cover the damage of a race.
+    pub is_small: bool,
     commands: &'a C,
 }
 
@@ -202,8 +229,9 @@ pub fn generate<C: Commands>(
     setup: impl FnOnce(&mut Plan, Families, Choice) -> C,
 ) -> Plan {
     let choice = Choice::seed(seed).on(C::NAME);
-    let schedule = Schedule::draw(profile, choice);
+    let schedule = Schedule::draw::<C>(profile, choice);
     let hosts = match choice.on("hosts").below(16) {
+        index if schedule == Schedule::Small => small::HOSTS[index as usize],
         // Three servers need the fewest faults in a row to lose a majority's knowledge.
         _ if schedule != Schedule::Scattered && choice.on("three").chance(600) => 3,
         // Two majorities of an even number of servers share at least two.
@@ -228,13 +256,17 @@ pub fn generate_for<C: Commands>(
 ) -> Plan {
     let choice = Choice::seed(seed).on(C::NAME);
     let mut families = Families::of(profile, choice.on("families"));
-    let mut schedule = Schedule::draw(profile, choice);
+    let mut schedule = Schedule::draw::<C>(profile, choice);
     schedule.adjust(&mut families, profile, choice);
-    let has_rounds = schedule != Schedule::Scattered;
-    let mut heal = WARM_UP + choice.on("trouble").between(1_000 * MS, 6_000 * MS);
-    if has_rounds {
-        heal += rounds::EXTRA_TIME;
-    }
+    let is_small = schedule == Schedule::Small;
+    let is_scattered = schedule == Schedule::Scattered;
+    let trouble = choice.on("trouble").between(1_000 * MS, 6_000 * MS);
+    let heal = WARM_UP
+        + match schedule {
+            Schedule::Small => small::TIME,
+            Schedule::Scattered => trouble,
+            _ => trouble + rounds::EXTRA_TIME,
+        };
     let mut plan = Plan::new(seed, hosts, Instant::from_micros(heal + END));
     plan.phases.warm_up = Instant::from_micros(WARM_UP);
     plan.phases.trouble = Instant::from_micros(heal);
@@ -251,25 +283,33 @@ pub fn generate_for<C: Commands>(
         families,
         choice,
         heal,
+        is_small,
         commands: &commands,
     };
     for host in (0..hosts).map(Host) {
         let begin = choice.on("life").at(host.0.into()).on("begin");
-        builder.push(begin.below(60 * MS), Change::Start(host));
-        if !has_rounds {
+        // A small run may send its first request at once, and all servers must be up by then.
+        let latest = if is_small { 0 } else { 60 * MS };
+        builder.push(begin.below(latest), Change::Start(host));
+        if is_scattered {
             builder.add_host_faults(host);
         }
-        commands.add_requests(&mut builder, host);
-        builder.add_end(host, has_rounds);
-        if !has_rounds && commands.has_volumes() {
+        if !is_small {
+            commands.add_requests(&mut builder, host);
+        }
+        builder.add_end(host, !is_scattered && !is_small);
+        if is_scattered && commands.has_volumes() {
             let choice = choice.on("disks").at(host.0.into());
             let disk = DiskFamilies::of(profile, choice.on("families"));
             add_disk_faults(&mut builder.plan, host, disk, choice);
         }
     }
-    builder.members();
-    builder.add_data_loss();
+    if !is_small {
+        builder.members();
+        builder.add_data_loss();
+    }
     let tactic = match schedule {
+        Schedule::Small => Some(builder.small_runs()),
         Schedule::Rollback => {
             builder.add_rollback(choice.on("rollback"));
             Some(Tactic::Strikes(Vec::new()))
@@ -290,6 +330,10 @@ pub fn generate_for<C: Commands>(
         }
     };
     let has_message_faults = builder.add_message_faults(profile);
+    // A rollback can be noticed only if there is no other fault.
+    if !matches!(schedule, Schedule::Small | Schedule::Rollback) {
+        builder.add_early_faults(has_message_faults);
+    }
     let scale = builder.stretch();
     builder.connect_clients();
     builder.add_notes();
@@ -379,6 +423,7 @@ impl<C: Commands> PlanBuilder<'_, C> {
             let at = event.at.as_micros();
             if let Change::Start(host) = event.change
                 && at < self.heal
+                && !self.is_small
             {
                 self.plan.events.push(event);
                 for number in 0..self.commands.steady_clients().max(1) {

@@ -56,6 +56,7 @@
 //! queues, the cost can double with each concurrent or unanswered operation. If many histories are
 //! undecided, use more keys or shorter bursts of requests.
 
+mod accesses;
 mod history;
 mod observer;
 mod pruning;

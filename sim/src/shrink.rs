@@ -81,7 +81,7 @@ pub(crate) fn shrink_before(
     shrinker.edit(|plan| plan.events.retain(|event| event.at <= failed_at));
     // Most candidates pass, and would run to the end.
     if failed_at + SLACK < plan.phases.end {
-        shrinker.edit(|plan| end_at(plan, failed_at + SLACK));
+        shrinker.edit(|plan| plan.end_at(failed_at + SLACK));
     }
     loop {
         let before = shrinker.best.clone();
@@ -222,7 +222,7 @@ impl Shrinker<'_> {
             let last = last.unwrap_or(Instant::ZERO);
             let end = self.best.phases.end;
             let half = last + Duration::from_micros(end.since(last).as_micros() / 2);
-            if !self.edit(|plan| end_at(plan, half)) {
+            if !self.edit(|plan| plan.end_at(half)) {
                 break;
             }
         }
@@ -254,14 +254,6 @@ impl Shrinker<'_> {
 
 fn round(at: Instant, unit: u64) -> Instant {
     Instant::from_micros(at.as_micros() / unit * unit)
-}
-
-fn end_at(plan: &mut Plan, end: Instant) {
-    let phases = &mut plan.phases;
-    phases.end = end;
-    phases.heal = phases.heal.min(end);
-    phases.trouble = phases.trouble.min(end);
-    phases.warm_up = phases.warm_up.min(end);
 }
 
 fn without_host(plan: &mut Plan, gone: Host) {

@@ -290,3 +290,32 @@ fn a_reply_cannot_precede_its_request() {
     history.reply(4, read, 0);
     assert!(matches!(history.check(), Verdict::NotLinearizable { .. }));
 }
+
+/// Its state is a digest of all writes, so only one order of them explains a read.
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct Digest(u64);
+
+impl Model for Digest {
+    type Operation = Option<u64>;
+    type Output = u64;
+
+    fn apply(&mut self, write: &Option<u64>) -> u64 {
+        if let Some(number) = write {
+            self.0 = self.0.wrapping_mul(1_000_003).wrapping_add(*number);
+        }
+        self.0
+    }
+}
+
+#[test]
+fn a_wrong_guess_among_unanswered_writes_is_cheap() {
+    let mut history = History::new(Digest(0));
+    for number in 1..=20 {
+        history.request(number, Some(number));
+    }
+    let mut state = Digest(0);
+    state.apply(&Some(17));
+    let read = history.request(30, None);
+    history.reply(31, read, state.apply(&Some(9)));
+    assert_eq!(history.check_within(100_000), Verdict::Linearizable);
+}

@@ -28,6 +28,7 @@ pub(super) fn simulation(flags: Flags) -> Simulation<Breakable> {
     let simulation = Simulation::<Breakable>::new(request)
         .configure(move |config| config.protocol.1 = flags.broken)
         .unreliable_messages()
+        .early_faults(true)
         .observer(|_| Safety::default())
         .linearizable(model::checker())
         .eventually("progress", progress);

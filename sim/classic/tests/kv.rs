@@ -247,7 +247,7 @@ fn reused_ids_are_caught() {
         plan.matches(r#""restore\n""#).count() == 2 && !plan.contains(" kill ")
     };
     let violation = |seed| run_seed(&servers, seed, Profile::Swarm).verdict.violation;
-    let mut found = (0..2_000).filter(restores_twice).filter_map(violation);
+    let mut found = (0..10_000).filter(restores_twice).filter_map(violation);
     assert!(found.any(|violation| violation.property == UNIQUE));
 }
 

@@ -1,7 +1,7 @@
 //! Checks the properties of a [`Simulation`] during one run.
 
 use crate::advice::SAVED_PROPERTY;
-use crate::cluster::{self, Cluster};
+use crate::cluster::{self, Cluster, Version};
 use crate::liveness::Liveness;
 use crate::simulation::{Assertion, Simulation, Situation};
 use chatroom_core::{Node, NodeEvent, Protocol};
@@ -42,6 +42,8 @@ pub struct Checker<P: Protocol> {
     /// What had been answered when the servers had to have recovered.
     at_recovery: Option<Answers>,
     has_only_refused: bool,
+    /// The state in which the properties of [`Simulation::always`] were last checked.
+    checked: Option<Version>,
     /// The step of the latest input or output of any server, which a report marks as the cause of a
     /// wrong state.
     last_activity: Option<u64>,
@@ -78,6 +80,7 @@ impl<P: Protocol> Checker<P> {
             was_liveness_checked: false,
             at_recovery: None,
             has_only_refused: false,
+            checked: None,
             last_activity: None,
             last_events: BTreeMap::new(),
         }
@@ -126,6 +129,9 @@ impl<P: Protocol> Checker<P> {
         context: &Context<'_, Node<P>>,
         is_over: bool,
     ) -> Result<(), Violation> {
+        if !is_over && self.always.is_empty() && self.unreached.is_empty() {
+            return Ok(());
+        }
         let at_end = is_over.then(|| self.answers());
         let Lines { requests, replies } = self.lines.observer();
         let recovered = self.at_recovery.map_or(replies.len(), |then| then.lines);
@@ -137,14 +143,17 @@ impl<P: Protocol> Checker<P> {
             replies_after_recovery: &replies[recovered..],
             unanswered: self.liveness.unanswered(),
         };
-        for (name, check) in &self.always {
-            Violation::unless_panics(name, self.last_activity, || check(&cluster))?;
+        let version = Some(Version::of(&cluster, context));
+        if std::mem::replace(&mut self.checked, version) != version {
+            for (name, check) in &self.always {
+                Violation::unless_panics(name, self.last_activity, || check(&cluster))?;
+            }
+            for (name, holds) in &self.unreached {
+                let count = || self.cases.add(name, holds(&cluster).into());
+                Violation::unless_panics(name, self.last_activity, count)?;
+            }
+            self.unreached.retain(|(name, _)| self.cases.get(name) == 0);
         }
-        for (name, holds) in &self.unreached {
-            let count = || self.cases.add(name, holds(&cluster).into());
-            Violation::unless_panics(name, self.last_activity, count)?;
-        }
-        self.unreached.retain(|(name, _)| self.cases.get(name) == 0);
         if !is_over {
             return Ok(());
         }

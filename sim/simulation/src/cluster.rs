@@ -66,3 +66,34 @@ pub(crate) fn server<'a, P: Protocol>(
 ) -> Option<&'a P> {
     context.machine(host).map(Node::protocol)
 }
+
+/// Changes from one step to the next whenever anything in a [`Cluster`] may have changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Version {
+    running: usize,
+    handlers: u64,
+    lines: [usize; 4],
+}
+
+impl Version {
+    pub(crate) fn of<P: Protocol>(
+        cluster: &Cluster<'_, P>,
+        context: &Context<'_, Node<P>>,
+    ) -> Self {
+        let mut version = Self {
+            running: 0,
+            handlers: 0,
+            lines: [
+                cluster.requests.len(),
+                cluster.replies.len(),
+                cluster.replies_after_recovery.len(),
+                cluster.unanswered,
+            ],
+        };
+        for node in (0..cluster.size).filter_map(|id| context.machine(Host(id))) {
+            version.running += 1;
+            version.handlers += node.protocol_changes();
+        }
+        version
+    }
+}

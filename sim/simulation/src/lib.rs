@@ -18,6 +18,7 @@
 pub mod advice;
 mod checker;
 mod cluster;
+mod conflicts;
 mod liveness;
 mod simulation;
 mod testing;

@@ -2,6 +2,7 @@
 
 use crate::checker::{Check, Checker, EventCheck, Observed};
 use crate::cluster::Cluster;
+use crate::conflicts::Classify;
 use crate::{advice, workload};
 use chatroom_core::{Config, Node, Protocol};
 use chatroom_machine::Duration;
@@ -80,6 +81,10 @@ pub struct Simulation<P: Protocol> {
     pub(crate) servers: Option<u16>,
     pub(crate) recovery_time: Duration,
     pub(crate) faults: FaultModel,
+    /// Whether faults may strike during the warm-up, if the user has said so.
+    early_faults: Option<bool>,
+    /// What the model knows about requests, if there is one.
+    pub(crate) model: Option<Arc<dyn Classify>>,
     /// The seed of the plan for which this simulation is the world.
     seed: u64,
     /// Whether a checker is given the plan, and so may rely on it being complete.
@@ -111,6 +116,8 @@ impl<P: Protocol + 'static> Simulation<P> {
             servers: None,
             recovery_time: RECOVERY_TIME,
             faults: FaultModel::default(),
+            early_faults: None,
+            model: None,
             seed: 0,
             reads_plans: false,
             always: Vec::new(),
@@ -171,6 +178,14 @@ impl<P: Protocol + 'static> Simulation<P> {
         self
     }
 
+    /// Sets whether faults may strike in the first second, while servers start for the first time.
+    /// By default they may, unless there is an [observer](Self::observer), which may rely on a quiet
+    /// [warm-up](chatroom_sim::generate::WARM_UP).
+    pub fn early_faults(mut self, are_allowed: bool) -> Self {
+        self.early_faults = Some(are_allowed);
+        self
+    }
+
     /// Sets how to decode a message between servers, as in `|bytes| postcard::from_bytes::<Message>(bytes).ok()`.
     ///
     /// Reports and traces then show the result's `Debug` text instead of a hex dump, and faults are
@@ -206,8 +221,9 @@ impl<P: Protocol + 'static> Simulation<P> {
         self
     }
 
-    /// Adds a safety property of the servers' states, which is checked after every step. A server
-    /// counts as running once it has recovered its records and [started](Protocol::start).
+    /// Adds a safety property of the servers' states, which is checked whenever the [`Cluster`] may
+    /// have changed. A server counts as running once it has recovered its records and
+    /// [started](Protocol::start).
     pub fn always(
         mut self,
         name: &'static str,
@@ -236,8 +252,8 @@ impl<P: Protocol + 'static> Simulation<P> {
     /// Adds a situation that every sweep must reach, such as a leader that is deposed with
     /// uncommitted entries. Properties prove nothing about situations that never arose.
     ///
-    /// `holds` is called after every step, until it returns true or the run stops checking
-    /// properties. A sweep counts the runs in which it did, and fails if there is none. So add only
+    /// `holds` is called as often as the properties of [`always`](Self::always), until it returns
+    /// true. A sweep counts the runs in which it did, and fails if there is none. So add only
     /// situations that the sweep's profile can bring about.
     pub fn must_reach(
         mut self,
@@ -265,8 +281,12 @@ impl<P: Protocol + 'static> Simulation<P> {
     }
 
     /// Checks that the replies to clients are [linearizable](chatroom_sim::linearizability).
+    ///
+    /// The model also tells the search which requests conflict, and which only read. Some seeds then
+    /// have a few writes to one key, followed only by reads.
     pub fn linearizable<M: Model + 'static>(mut self, checker: Linearizability<M>) -> Self {
         self.names.extend(["linearizability", "unique-requests"]);
+        self.model = Some(Arc::new(checker.clone()));
         self.checks
             .push(Arc::new(move |_| Box::new(checker.clone())));
         self
@@ -304,6 +324,10 @@ impl<P: Protocol + 'static> Simulation<P> {
             hosts: self.servers.unwrap_or(3),
             seed: 0,
         }));
+    }
+
+    pub(crate) fn has_early_faults(&self) -> bool {
+        self.early_faults.unwrap_or(!self.reads_plans)
     }
 
     /// Returns whether a run may violate a property of this name.
@@ -389,6 +413,8 @@ impl<P: Protocol> Clone for Simulation<P> {
             servers: self.servers,
             recovery_time: self.recovery_time,
             faults: self.faults,
+            early_faults: self.early_faults,
+            model: self.model.clone(),
             seed: self.seed,
             reads_plans: self.reads_plans,
             always: self.always.clone(),

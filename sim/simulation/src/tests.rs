@@ -1,4 +1,5 @@
 mod faults;
+mod search;
 mod waivers;
 
 use super::*;

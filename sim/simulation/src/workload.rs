@@ -1,5 +1,6 @@
 //! What the clients of a [`Simulation`] send, and how long its runs last.
 
+use crate::conflicts::{Classify, Conflicts};
 use crate::simulation::{FaultModel, Request, Simulation};
 use chatroom_core::{MASTERS, Protocol};
 use chatroom_machine::{Duration, ListenerId};
@@ -7,7 +8,7 @@ use chatroom_sim::generate::{Commands, MS, PlanBuilder, Profile, generate, gener
 use chatroom_sim::names::{Client, Host};
 use chatroom_sim::plan::{Change, Plan};
 use chatroom_sim::random::Choice;
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell};
 
 /// The client that connects after the faults have ended. Client 0 sends requests until then.
 const FINAL_CLIENT: u8 = 1;
@@ -18,24 +19,43 @@ const FINAL_REQUESTS: u64 = 4;
 /// More than a client needs to connect, or to send a request.
 const CLIENT_DELAY: Duration = Duration::from_millis(100);
 
-struct Workload {
+struct Workload<'a> {
     request: Request,
     next_id: Cell<u64>,
     has_volumes: bool,
     can_resize: bool,
     recovery_time: Duration,
     faults: FaultModel,
+    has_early_faults: bool,
+    model: Option<&'a dyn Classify>,
+    /// Draws the key of a small run.
+    key: Choice,
+    conflicts: OnceCell<Conflicts<'a>>,
 }
 
-pub(crate) fn plan<P: Protocol>(simulation: &Simulation<P>, seed: u64, profile: Profile) -> Plan {
+impl Workload<'_> {
+    fn next_id(&self) -> u64 {
+        self.next_id.replace(self.next_id.get() + 1)
+    }
+}
+
+pub(crate) fn plan<P: Protocol + 'static>(
+    simulation: &Simulation<P>,
+    seed: u64,
+    profile: Profile,
+) -> Plan {
     let recovery_time = simulation.recovery_time;
-    let setup = |_: &mut Plan, _, _| Workload {
+    let setup = |_: &mut Plan, _, choice: Choice| Workload {
         request: simulation.request.clone(),
         next_id: Cell::new(1),
         has_volumes: !P::VOLUMES.is_empty(),
         can_resize: P::RESIZES,
         recovery_time,
         faults: simulation.faults,
+        has_early_faults: simulation.has_early_faults(),
+        model: simulation.model.as_deref(),
+        key: choice.on("key"),
+        conflicts: OnceCell::new(),
     };
     let mut plan = match simulation.servers {
         Some(count) => generate_for(count, seed, profile, setup),
@@ -51,16 +71,27 @@ pub(crate) fn plan<P: Protocol>(simulation: &Simulation<P>, seed: u64, profile: 
     plan
 }
 
-impl Commands for Workload {
+impl Commands for Workload<'_> {
     const NAME: &'static str = "simulation";
     const LISTENER: ListenerId = MASTERS;
+    const SMALL_RUNS: u8 = 40;
 
     fn burst(&self, _: u8, choice: Choice, count: u64) -> Vec<u8> {
-        let line = |index| {
-            let id = self.next_id.replace(self.next_id.get() + 1);
-            (self.request)(id, choice.at(index)) + "\n"
-        };
+        let line = |index| (self.request)(self.next_id(), choice.at(index)) + "\n";
         (0..count).map(line).collect::<String>().into_bytes()
+    }
+
+    fn small_request(&self, is_read: bool, choice: Choice) -> Vec<u8> {
+        let Some(model) = self.model else {
+            return self.burst(0, choice, 1);
+        };
+        let new = || Conflicts::new(model, self.request.clone(), self.key);
+        let conflicts = self.conflicts.get_or_init(new);
+        (conflicts.request(self.next_id(), is_read, choice) + "\n").into_bytes()
+    }
+
+    fn tolerates_early_faults(&self) -> bool {
+        self.has_early_faults
     }
 
     fn has_volumes(&self) -> bool {
@@ -118,7 +149,11 @@ impl Commands for Workload {
     fn add_final_requests(&self, builder: &mut PlanBuilder<'_, Self>, host: Host) {
         let choice = builder.choice.on("final").at(host.0.into());
         let at = builder.heal + 200 * MS + self.recovery_time.as_micros();
-        let requests = self.burst(FINAL_CLIENT, choice, FINAL_REQUESTS);
+        let requests = if builder.is_small {
+            self.small_request(true, choice)
+        } else {
+            self.burst(FINAL_CLIENT, choice, FINAL_REQUESTS)
+        };
         builder.open(host, FINAL_CLIENT, at);
         builder.say(host, FINAL_CLIENT, at + CLIENT_DELAY.as_micros(), requests);
     }

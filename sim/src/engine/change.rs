@@ -108,7 +108,7 @@ impl Run<'_> {
     }
 
     /// Returns whether `side` sends in that direction.
-    pub(super) fn sends_in(&self, link: usize, side: usize, direction: Direction) -> bool {
+    fn sends_in(&self, link: usize, side: usize, direction: Direction) -> bool {
         let link = &self.links[link];
         let from = link.host(side);
         let to = link.host(1 - side);
@@ -120,7 +120,11 @@ impl Run<'_> {
     /// Releases the traffic that was blocked in a direction, or in all of them. With `again` it is
     /// retransmitted, as after a cut.
     fn unblock(&mut self, direction: Option<Direction>, again: bool) {
-        for link in 0..self.links.len() {
+        let links = match direction {
+            Some(direction) => self.links_of(direction).to_vec(),
+            None => (0..self.links.len()).collect(),
+        };
+        for link in links {
             for side in 0..2 {
                 let meant = direction.map_or(self.links[link].used, |direction| {
                     self.sends_in(link, side, direction)
@@ -156,14 +160,7 @@ impl Run<'_> {
 
     /// Breaks all links between two hosts. The bytes in flight are lost from a random position on.
     fn break_links(&mut self, direction: Direction, notify_both: bool) {
-        let both = Direction {
-            both: true,
-            ..direction
-        };
-        for link in 0..self.links.len() {
-            if !self.sends_in(link, 0, both) {
-                continue;
-            }
+        for link in self.links_of(direction).to_vec() {
             for side in 0..2 {
                 let pipe = &mut self.links[link].pipes[side];
                 if pipe.severed {

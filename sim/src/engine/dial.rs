@@ -35,7 +35,17 @@ impl Run<'_> {
         for side in 0..2 {
             self.links[index].pipes[side].capacity = self.capacity(index, side);
         }
+        if let Some(pair) = self.pair_of(index) {
+            pair.insert(pair.partition_point(|other| *other < index), index);
+        }
         index
+    }
+
+    /// Returns the list that a link belongs in, unless one of its sides is a client.
+    fn pair_of(&mut self, link: usize) -> Option<&mut Vec<usize>> {
+        let link = &self.links[link];
+        let pair = self.pair(link.host(0)?, link.host(1)?);
+        Some(&mut self.pairs[pair])
     }
 
     /// Returns the size of the buffer for the bytes that a side sends.
@@ -55,6 +65,9 @@ impl Run<'_> {
             held.generation = held.generation.wrapping_add(1);
             if let Ok(index) = u32::try_from(link) {
                 self.free.push(index);
+            }
+            if let Some(pair) = self.pair_of(link) {
+                pair.retain(|other| *other != link);
             }
         }
     }

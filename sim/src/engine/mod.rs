@@ -27,7 +27,7 @@ use crate::names::Host;
 use crate::net::direction::DirectionState;
 use crate::net::link::Link;
 use crate::observer::{Event, Observer, Violation};
-use crate::plan::{Change, Plan};
+use crate::plan::{Change, Direction, Plan};
 use crate::random::Choice;
 use crate::sometimes::Sometimes;
 use crate::sweep::watch::Pulse;
@@ -296,6 +296,18 @@ impl<'a, O: 'a> Engine<'a, O> {
         self.run.flood = Some(FloodDetector::new(self.run.plan));
     }
 
+    /// Lets faults of single messages take effect, although the plan has none.
+    pub(crate) fn expect_message_faults(&mut self) {
+        self.run.message_faults.get_or_insert_default();
+    }
+
+    /// Makes the checks that are due at the end of a run, as if the plan ended now.
+    pub(crate) fn end_now(&mut self) {
+        if !self.run.over {
+            self.run.catch_panics(Run::conclude);
+        }
+    }
+
     /// Moves the clock to `at`, if a change that is appended to the plan for that time would be the
     /// next event. Returns whether it did.
     pub(crate) fn try_advance(&mut self, at: u64) -> bool {
@@ -375,6 +387,8 @@ struct Run<'a> {
     hosts: Vec<HostState>,
     links: Vec<Link>,
     free: Vec<u32>,
+    /// The links in use between each two hosts, in ascending order. See [`Run::pair`] for the index.
+    pairs: Vec<Vec<usize>>,
     serials: u64,
     /// The network conditions between each two hosts, indexed by `from * hosts + to`.
     directions: Vec<DirectionState>,
@@ -424,6 +438,7 @@ impl<'a> Run<'a> {
             hosts: (0..count).map(|_| HostState::new(plan.hosts)).collect(),
             links: Vec::new(),
             free: Vec::new(),
+            pairs: vec![Vec::new(); count * count],
             serials: 0,
             directions: vec![DirectionState::new(); count * count],
             reporter: EventReporter::new(observer),
@@ -526,11 +541,7 @@ impl<'a> Run<'a> {
         let end = self.plan.phases.end.as_micros();
         if self.change_at.min(at) > end {
             self.now = self.now.max(end);
-            self.over = true;
-            for host in 0..self.hosts.len() {
-                self.check_invariants(host);
-            }
-            return self.reporter.report(self.now, &self.machines, &Event::Over);
+            return self.conclude();
         }
         self.events += 1;
         self.pulse.set(self.events);
@@ -545,6 +556,14 @@ impl<'a> Run<'a> {
             Some(kind) => self.dispatch(kind),
             None => Ok(()),
         }
+    }
+
+    fn conclude(&mut self) -> Flow {
+        self.over = true;
+        for host in 0..self.hosts.len() {
+            self.check_invariants(host);
+        }
+        self.reporter.report(self.now, &self.machines, &Event::Over)
     }
 
     fn find_next_change(&mut self) {
@@ -639,6 +658,16 @@ impl<'a> Run<'a> {
     /// Returns the index of a direction in `directions`.
     fn between(&self, from: Host, to: Host) -> usize {
         from.index() * self.hosts.len() + to.index()
+    }
+
+    /// Returns the index of two hosts in `pairs`.
+    fn pair(&self, one: Host, other: Host) -> usize {
+        self.between(one.min(other), one.max(other))
+    }
+
+    /// Returns the links between the two hosts of a direction, whichever has dialled.
+    fn links_of(&self, direction: Direction) -> &[usize] {
+        &self.pairs[self.pair(direction.from, direction.to)]
     }
 
     /// Returns whether everything that a side sends is blocked.

@@ -144,9 +144,8 @@ impl Run<'_> {
     }
 
     fn has_link(&self, way: Direction) -> bool {
-        let both = Direction { both: true, ..way };
-        (0..self.links.len())
-            .any(|link| self.sends_in(link, 0, both) && !self.links[link].pipes[0].severed)
+        let mut links = self.links_of(way).iter();
+        links.any(|link| !self.links[*link].pipes[0].severed)
     }
 
     /// Returns whether a cut will leave no path between its two hosts, in either direction.

@@ -7,6 +7,7 @@
 use super::Profile;
 use super::faults::Kind;
 use super::majority::Majority;
+use super::small::Material;
 use crate::plan::{Plan, ScheduledChange};
 use crate::random::Choice;
 use crate::subject::Subject;
@@ -37,6 +38,7 @@ pub(super) enum Tactic {
     /// Single faults of these kinds, of which there may be none.
     Strikes(Vec<Kind>),
     Majority(Majority),
+    Small(Material),
 }
 
 enum Slot {

@@ -32,7 +32,7 @@ pub(super) struct Majority {
 
 impl Majority {
     /// Returns `None` if `families` has no fault that can exclude a server.
-    fn draw(hosts: u16, families: Families, choice: Choice) -> Option<Self> {
+    pub(super) fn draw(hosts: u16, families: Families, choice: Choice) -> Option<Self> {
         let weights = [
             (Exclusion::Refuse, families.connects && families.reset, 6),
             (Exclusion::Cut, families.cut, 2),
@@ -74,6 +74,12 @@ impl Majority {
             Exclusion::Refuse | Exclusion::Crash => 0,
             Exclusion::Cut | Exclusion::Pause => choice.on("notice").below(1_200 * MS),
         }
+    }
+
+    /// Returns the changes that keep the outsiders away from a cluster without faults.
+    pub(super) fn exclude_outsiders(&self, choice: Choice) -> Vec<Change> {
+        self.exclusion
+            .separate(&self.outsiders, &self.members, choice)
     }
 
     /// Replaces the member `leaver`, and often further ones, by outsiders.
@@ -164,10 +170,7 @@ impl<C: Commands> PlanBuilder<'_, C> {
                 self.push(at, change);
             }
         }
-        let Majority {
-            members, outsiders, ..
-        } = &majority;
-        for change in majority.exclusion.separate(outsiders, members, choice) {
+        for change in majority.exclude_outsiders(choice) {
             self.push(WARM_UP + 2 * MS, change);
         }
         Some(Tactic::Majority(majority))

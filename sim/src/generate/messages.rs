@@ -14,8 +14,9 @@ impl<C: Commands> PlanBuilder<'_, C> {
             && matches!(profile, Profile::Chaos | Profile::Swarm)
             && hosts > 1
             && choice.chance(500);
-        if !is_wanted {
-            return false;
+        // A small run aims them at its messages.
+        if !is_wanted || self.is_small {
+            return is_wanted;
         }
         for choice in (0..4 << choice.on("count").below(6)).map(|index| choice.at(index)) {
             let from = self.any_host(choice);

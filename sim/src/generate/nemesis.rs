@@ -9,6 +9,7 @@ use super::faults::{Kind, any_host};
 use super::majority::Majority;
 use super::messages::message_fault;
 use super::traffic::Traffic;
+use super::trial::{Director, flight};
 use super::{MS, WARM_UP};
 use crate::names::Host;
 use crate::observer::{Context, DiskEvent, Ending, Event, Observer, Violation};
@@ -59,6 +60,7 @@ impl<'a> Nemesis<'a> {
         let (kinds, majority) = match &draft.tactic {
             Tactic::Strikes(kinds) => (&kinds[..], None),
             Tactic::Majority(majority) => (&[][..], Some(majority)),
+            Tactic::Small(_) => unreachable!("a race directs small runs"),
         };
         let exchanges = |majority: &Majority| {
             Exchanges::new(majority.clone(), flight(plan), draft.scale, choice)
@@ -116,31 +118,6 @@ impl<'a> Nemesis<'a> {
             let is_repair = matches!(action, Action::Change(_));
             self.schedule(if is_repair { deadline } else { at }, action);
         }
-    }
-
-    pub(super) fn next_at(&self) -> Option<u64> {
-        self.agenda.first_key_value().map(|((at, _), _)| *at)
-    }
-
-    /// Takes the next action off the agenda, and returns the change that it makes.
-    pub(super) fn act(&mut self) -> Option<Change> {
-        let ((now, number), action) = self.agenda.pop_first()?;
-        let choice = self.choice.on("action").at(number);
-        let (host, count) = match action {
-            Action::Change(change) => return Some(change),
-            Action::Requests(host, count) => (host, count),
-            Action::Tick => {
-                let interval = self.scale * Traffic::interval(self.choice.on("interval"));
-                let next = now + choice.on("next").between(1, 2 * interval);
-                self.schedule(next, Action::Tick);
-                let exchanges = self.exchanges.as_mut();
-                if let Some(exchange) = exchanges.and_then(|rounds| rounds.tick(now, choice)) {
-                    self.exchange(exchange, now, choice);
-                }
-                (any_host(self.plan.hosts, choice), 1)
-            }
-        };
-        self.traffic.request(host, count, now, choice)
     }
 
     fn react(&mut self, cue: &Cue, now: u64, step: u64) {
@@ -237,9 +214,30 @@ impl<'a> Nemesis<'a> {
     }
 }
 
-/// Returns the longest time that a message travels without faults.
-fn flight(plan: &Plan) -> u64 {
-    (plan.net.latency + plan.net.jitter).as_micros()
+impl Director for Nemesis<'_> {
+    fn next_at(&self) -> Option<u64> {
+        self.agenda.first_key_value().map(|((at, _), _)| *at)
+    }
+
+    fn act(&mut self) -> Option<Change> {
+        let ((now, number), action) = self.agenda.pop_first()?;
+        let choice = self.choice.on("action").at(number);
+        let (host, count) = match action {
+            Action::Change(change) => return Some(change),
+            Action::Requests(host, count) => (host, count),
+            Action::Tick => {
+                let interval = self.scale * Traffic::interval(self.choice.on("interval"));
+                let next = now + choice.on("next").between(1, 2 * interval);
+                self.schedule(next, Action::Tick);
+                let exchanges = self.exchanges.as_mut();
+                if let Some(exchange) = exchanges.and_then(|rounds| rounds.tick(now, choice)) {
+                    self.exchange(exchange, now, choice);
+                }
+                (any_host(self.plan.hosts, choice), 1)
+            }
+        };
+        self.traffic.request(host, count, now, choice)
+    }
 }
 
 impl<M: Machine> Observer<M> for Nemesis<'_> {

@@ -39,6 +39,9 @@ impl<C: Commands> PlanBuilder<'_, C> {
 
     /// Returns the requests for a trial run, each with the number of its client.
     pub(super) fn steady_requests(&self) -> Vec<(u8, Vec<u8>)> {
+        if self.is_small {
+            return Vec::new();
+        }
         let clients = (0..self.commands.steady_clients()).cycle();
         let mut room = MAX_REQUEST_BYTES;
         let request = |(index, number)| {

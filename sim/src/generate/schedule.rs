@@ -1,6 +1,6 @@
 //! The ways in which a plan arranges its faults. Each finds bugs that the others rarely reach.
 
-use super::{Families, Profile};
+use super::{Commands, Families, Profile};
 use crate::random::Choice;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,12 +18,16 @@ pub(super) enum Schedule {
     Absences,
     /// The restore of an old disk image, and the restarts that make it matter.
     Rollback,
+    /// Several [small runs](super::small). They find the races whose damage later writes would cover.
+    Small,
 }
 
 impl Schedule {
-    pub(super) fn draw(profile: Profile, choice: Choice) -> Self {
+    pub(super) fn draw<C: Commands>(profile: Profile, choice: Choice) -> Self {
         match (profile, choice.on("has rounds").below(100)) {
-            (Profile::Calm | Profile::Bytes, _) | (_, 70..) => Self::Scattered,
+            (Profile::Calm | Profile::Bytes, _) => Self::Scattered,
+            _ if C::SMALL_RUNS > 0 && choice.on("is small").chance(200) => Self::Small,
+            (_, 70..) => Self::Scattered,
             (Profile::Chaos | Profile::Swarm, 55..) => Self::Absences,
             _ if choice.on("bare").chance(450) => Self::Majority,
             _ => Self::Storm,
@@ -54,6 +58,14 @@ impl Schedule {
                 families.crash = false;
                 families.stop = false;
                 families.pause |= !families.cut || choice.on("pauses").chance(500);
+            }
+            // Each run chooses among these by itself, and its messages arrive whole.
+            Self::Small => {
+                if profile == Profile::Swarm {
+                    *families = Families::of(Profile::Chaos, choice);
+                }
+                families.split = false;
+                families.small_buffers = false;
             }
             // The workload's own crashes could hide the rollback.
             Self::Rollback => families.crash = false,

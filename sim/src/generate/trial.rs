@@ -4,12 +4,12 @@
 //! point where the engine would schedule it if it were already in the plan. So if a checker has
 //! watched the trial run and found nothing, the plan need not run again.
 
-use super::draft::{self, Draft};
+use super::draft::{self, Draft, Tactic};
 use super::nemesis::Nemesis;
-use super::{Profile, power_cuts};
+use super::{Profile, power_cuts, small};
 use crate::engine::{Engine, Outcome, World, panics};
 use crate::observer::Observer;
-use crate::plan::{Plan, ScheduledChange};
+use crate::plan::{Change, Plan, ScheduledChange};
 use crate::subject::{Subject, prepare};
 use chatroom_machine::Instant;
 
@@ -113,10 +113,17 @@ fn complete<S: Subject>(
     let Some(Ok((world, checker))) = prepared else {
         return Completed::unchecked(plan, true);
     };
-    let (added, mut outcome) = run(&world, &plan, draft, is_checked.then_some(checker));
+    let submit = |added| settle(draft.submit(subject, seed, added));
+    let (added, mut outcome) = match &draft.tactic {
+        Tactic::Small(material) => (
+            small::search(subject, &plan, (draft, material), submit),
+            None,
+        ),
+        _ => run(&world, &plan, draft, is_checked.then_some(checker)),
+    };
     plan.events.extend_from_slice(&added);
     plan.events.sort_by_key(|event| event.at);
-    let allowed = settle(draft.submit(subject, seed, added));
+    let allowed = submit(added);
     let mut is_weakened = false;
     if allowed != plan {
         plan.events.retain(|event| event.change.client().is_none());
@@ -158,11 +165,31 @@ fn run<W: World, J: Observer<W::Machine>>(
     if !is_checked {
         engine = engine.without_invariants();
     }
+    let added = direct(&mut engine);
+    if is_checked {
+        engine.run_until(Instant::from_micros(u64::MAX));
+    }
+    (added, engine.finish().try_map(|(_, checker)| checker))
+}
+
+/// Watches a trial run, and decides on its requests and faults.
+pub(super) trait Director {
+    /// Returns when it acts next, in microseconds, or `None` if it is done.
+    fn next_at(&self) -> Option<u64>;
+
+    /// Acts, and returns the change to make, if any.
+    fn act(&mut self) -> Option<Change>;
+}
+
+/// Runs the engine until its director is done, and returns the director's changes.
+pub(super) fn direct<'a, D: Director + 'a, J: 'a>(
+    engine: &mut Engine<'a, (D, J)>,
+) -> Vec<ScheduledChange> {
     engine.detect_floods();
     let mut added = Vec::new();
     loop {
         let Some(at) = engine.observer().0.next_at() else {
-            break;
+            return added;
         };
         if engine.try_advance(at) {
             let change = engine.observer().0.act();
@@ -172,11 +199,12 @@ fn run<W: World, J: Observer<W::Machine>>(
                 added.push(ScheduledChange { at, change });
             }
         } else if !engine.step() {
-            break;
+            return added;
         }
     }
-    if is_checked {
-        engine.run_until(Instant::from_micros(u64::MAX));
-    }
-    (added, engine.finish().try_map(|(_, checker)| checker))
+}
+
+/// Returns the longest time that a message travels without faults.
+pub(super) fn flight(plan: &Plan) -> u64 {
+    (plan.net.latency + plan.net.jitter).as_micros()
 }

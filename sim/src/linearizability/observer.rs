@@ -1,5 +1,6 @@
 //! Builds a history for each key from the lines of a run, and checks it.
 
+use super::accesses::{Access, classifier};
 use super::history::DEFAULT_BUDGET;
 use super::{History, Model, UNDECIDED, Verdict};
 use crate::lines::{ByLine, LineObserver};
@@ -121,6 +122,15 @@ impl<S: Model> Linearizability<S> {
             cases.waive(PROPERTY, Cause::UNDECIDED, checker.ended);
         }
         cases
+    }
+
+    /// Returns a function that gives the key of a request, and whether it only reads. It learns that
+    /// from a sample of the workload.
+    #[doc(hidden)]
+    pub fn classifier(&self, sample: &[String]) -> impl Fn(&str) -> Access + use<'_, S> {
+        let checker = self.0.inner();
+        let parse = |line: &str| (checker.read_request)(checker.split(line).1);
+        classifier(&checker.initial, sample, parse)
     }
 
     /// Returns how many operations have completed so far, and how many were refused.

@@ -16,10 +16,14 @@
 //! With rules 1, 2 and 4, the search of a register with unique values never backtracks by more than
 //! one write. Those three rules need the model's transition table, whereas rules 3 and 5 apply to
 //! every model.
+//!
+//! Where only an unanswered call can come next, the search is breadth-first until it explains another
+//! reply. It would otherwise try all orders of the other unanswered calls after each wrong guess.
 
 use super::pruning::{Effect, Facts};
 use super::transitions::{INITIAL, Transitions};
-use std::collections::HashMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, HashMap};
 
 /// A request that was not refused. The search refers to calls by index: first come the answered
 /// calls in the order of their replies, then the unanswered ones.
@@ -39,6 +43,9 @@ struct Configuration {
     admitted: usize,
     /// The calls that may take effect next, in ascending order.
     ready: Vec<usize>,
+    /// How many steps have explained a reply or made way for one, and how many others have followed.
+    progress: usize,
+    guesses: usize,
 }
 
 /// Equal for calls that can swap places in any order, given that both are possible now.
@@ -95,16 +102,23 @@ impl Search<'_, '_> {
             state: INITIAL,
             admitted: 0,
             ready: Vec::new(),
+            progress: 0,
+            guesses: 0,
         };
         self.settle(&mut start);
-        let mut stack = vec![start];
-        while let Some(current) = stack.pop() {
+        let mut stacks = BTreeMap::from([((0, Reverse(0)), vec![start])]);
+        while let Some(mut stack) = stacks.last_entry() {
+            let Some(current) = stack.get_mut().pop() else {
+                stack.remove();
+                continue;
+            };
             if self.deadline(&current).is_none() {
                 return Some(true);
             }
             for next in self.successors(&current)?.into_iter().rev() {
                 if self.visit(&next) {
-                    stack.push(next);
+                    let rank = (next.progress, Reverse(next.guesses));
+                    stacks.entry(rank).or_default().push(next);
                 }
             }
         }
@@ -184,6 +198,11 @@ impl Search<'_, '_> {
             next.state = state;
             next.ready.remove(position);
             let has_read = self.settle(&mut next);
+            next.guesses += 1;
+            if is_answered || has_read || self.can_explain(&next) {
+                next.progress += 1;
+                next.guesses = 0;
+            }
             if overwrites && !self.has_users(&next) {
                 if !is_answered && !has_read {
                     continue;
@@ -197,6 +216,16 @@ impl Search<'_, '_> {
         // nothing is probably a read, even if no table says so.
         successors.sort_by_key(|(next, overwrites)| *overwrites || next.state != current.state);
         Some(successors.into_iter().map(|(next, _)| next).collect())
+    }
+
+    /// Returns whether an answered call can take effect next.
+    fn can_explain(&mut self, current: &Configuration) -> bool {
+        let calls = self.calls;
+        let mut answered = current
+            .ready
+            .iter()
+            .take_while(|call| calls[**call].reply.is_some());
+        answered.any(|call| self.apply(*call, current.state).is_some())
     }
 
     /// Returns the items whose calls have yet to take effect, from a list in the order of calls.

@@ -53,7 +53,8 @@ pub struct Plan {
 /// [`end`](Phases::end); the others are for checkers and generators.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Phases {
-    /// The end of the warm-up, in which the grid starts undisturbed.
+    /// The end of the warm-up, in which the grid starts. Generated plans have no faults before, unless
+    /// their workload [tolerates early ones](crate::generate::Commands::tolerates_early_faults).
     pub warm_up: Instant,
     /// The end of the period in which faults are injected.
     pub trouble: Instant,
@@ -254,6 +255,15 @@ impl Plan {
     /// changes with the same time in the order in which they were added.
     pub fn push(&mut self, at: Instant, change: Change) {
         self.events.push(ScheduledChange { at, change });
+    }
+
+    /// Moves the end of the run, and with it the phases that would end later.
+    pub(crate) fn end_at(&mut self, end: Instant) {
+        let phases = &mut self.phases;
+        phases.end = end;
+        phases.heal = phases.heal.min(end);
+        phases.trouble = phases.trouble.min(end);
+        phases.warm_up = phases.warm_up.min(end);
     }
 
     /// Sets a note, unless the plan has as many as it may.

@@ -39,6 +39,10 @@ impl Commands for Clients {
         requests.into_bytes()
     }
 
+    fn tolerates_early_faults(&self) -> bool {
+        true
+    }
+
     fn crash(&self) -> Option<&'static [u8]> {
         Some(b"crash\n")
     }

@@ -90,6 +90,10 @@ impl Commands for Clients {
         true
     }
 
+    fn tolerates_early_faults(&self) -> bool {
+        true
+    }
+
     fn crash(&self) -> Option<&'static [u8]> {
         Some(b"crash\n")
     }

@@ -281,6 +281,7 @@ fn add_total_losses(builder: &mut PlanBuilder<'_, Clients>, host: Host) {
 impl Commands for Clients {
     const NAME: &'static str = "kv";
     const LISTENER: ListenerId = MASTERS;
+    const SMALL_RUNS: u8 = 10;
 
     /// Client 0 writes and client 1 reads, so that a write that is stuck at a deposed leader does not
     /// hold back the reads there.
@@ -295,6 +296,17 @@ impl Commands for Clients {
         (0..count)
             .flat_map(|i| line(choice.at(i)).into_bytes())
             .collect()
+    }
+
+    /// The final requests read this key, and write another.
+    fn small_request(&self, is_read: bool, choice: Choice) -> Vec<u8> {
+        let value = choice.on("value").below(1 << 24);
+        match choice.on("what").below(4) {
+            _ if is_read => "get k1\n".to_owned(),
+            0 => format!("cas k1 - {value}\n"),
+            _ => format!("put k1 {value}\n"),
+        }
+        .into_bytes()
     }
 
     fn steady_clients(&self) -> u8 {
@@ -323,6 +335,10 @@ impl Commands for Clients {
 
     fn add_replacement(&self, builder: &mut PlanBuilder<'_, Self>, host: Host, at: u64) {
         replace_member(builder, host, at);
+    }
+
+    fn tolerates_early_faults(&self) -> bool {
+        true
     }
 
     fn crash(&self) -> Option<&'static [u8]> {

@@ -113,10 +113,19 @@ pub(crate) fn change_members<C: Commands>(builder: &mut PlanBuilder<'_, C>, host
 impl Commands for Clients {
     const NAME: &'static str = "paxos";
     const LISTENER: ListenerId = MASTERS;
+    const SMALL_RUNS: u8 = 10;
 
     fn burst(&self, _: u8, choice: Choice, count: u64) -> Vec<u8> {
         let id = |i| choice.at(i).bits() % RANDOM_IDS;
         (0..count).flat_map(|i| self.0.message(id(i))).collect()
+    }
+
+    fn small_request(&self, is_read: bool, choice: Choice) -> Vec<u8> {
+        if is_read {
+            format!("{}\n", self.0.get()).into_bytes()
+        } else {
+            self.burst(0, choice, 1)
+        }
     }
 
     fn has_volumes(&self) -> bool {
@@ -137,6 +146,10 @@ impl Commands for Clients {
 
     fn add_replacement(&self, builder: &mut PlanBuilder<'_, Self>, host: Host, at: u64) {
         replace_member(builder, host, at);
+    }
+
+    fn tolerates_early_faults(&self) -> bool {
+        true
     }
 
     fn crash(&self) -> Option<&'static [u8]> {

@@ -95,10 +95,11 @@ fn a_crash_falls_between_two_records_only_if_the_plan_says_so() {
     });
     let mut failure = first_failure(&simulation);
     let report = failure.to_string();
-    assert!(
-        report.contains("dies before it has synced volume 0 (pairs) from record 0: first | second"),
-        "{report}"
-    );
+    let is_loss = |line: &str| {
+        line.contains("dies before it has synced volume 0 (pairs)")
+            && line.contains(": first | second")
+    };
+    assert!(report.lines().any(is_loss), "{report}");
     failure.plan.notes.clear();
     simulation.assert_plan_passes(&failure.plan.to_string());
 }

@@ -55,8 +55,13 @@ const OPERATOR: u8 = 3;
 /// Every client asks for error codes in its first line.
 pub(super) const GREETING: &[u8] = b"codes\n";
 
-/// The initial configuration of agents, and the configurations that operators request later.
-struct Clients(Composition, Vec<Composition>);
+struct Clients {
+    initial: Composition,
+    /// The configurations that operators request later.
+    later: Vec<Composition>,
+    /// The index of the agent that gets the requests of a small run.
+    contended: u64,
+}
 
 /// Generates the plan for `seed`. `compositions` is called once the number of hosts is known, and
 /// returns the initial configuration of agents followed by each later one.
@@ -66,7 +71,7 @@ pub(super) fn generate(
     hosts: Option<u16>,
     compositions: impl FnOnce(&mut Plan, Choice) -> Vec<Composition>,
 ) -> Plan {
-    let setup = |plan: &mut Plan, _, choice| {
+    let setup = |plan: &mut Plan, _, choice: Choice| {
         slow::draw(plan, profile, choice);
         plan.phases.end = plan.phases.end + super::availability::head_of_line_delay(plan);
         let profile = profile.to_string();
@@ -75,10 +80,12 @@ pub(super) fn generate(
         plan.notes.insert("profile".to_owned(), profile);
         draw_durability(plan, choice);
         let mut compositions = compositions(plan, choice).into_iter();
-        Clients(
-            compositions.next().unwrap_or_default(),
-            compositions.collect(),
-        )
+        let initial = compositions.next().unwrap_or_default();
+        Clients {
+            contended: choice.on("contended").below(initial.agents.len() as u64),
+            initial,
+            later: compositions.collect(),
+        }
     };
     match hosts {
         Some(hosts) => chatroom_sim::generate::generate_for(hosts, seed, profile, setup),
@@ -90,10 +97,14 @@ impl Clients {
     /// Returns a line that selects the agent with index `agent`, followed by a random message for
     /// it.
     fn message(&self, agent: u64, choice: Choice) -> String {
-        let Some(agent) = self.0.agents.get(agent as usize) else {
+        let Some(agent) = self.initial.agents.get(agent as usize) else {
             return String::new();
         };
-        let kind = self.0.types.iter().find(|kind| *kind.name == *agent.kind);
+        let kind = self
+            .initial
+            .types
+            .iter()
+            .find(|kind| *kind.name == *agent.kind);
         let messages = kind.map_or(&[][..], |kind| kind.messages);
         let mut draws = 0;
         let draw = |limit| {
@@ -110,7 +121,7 @@ impl Clients {
     /// Adds the reconfigurations that operators request through `host`, with client traffic during
     /// each. Also adds crashes during reconfigurations requested through any host.
     fn add_changes(&self, builder: &mut PlanBuilder<'_, Self>, host: Host) {
-        for (number, wanted) in (0..).zip(&self.1) {
+        for (number, wanted) in (0..).zip(&self.later) {
             let choice = builder.choice.on("change").at(number);
             let at = builder.moment(choice.on("at"));
             let fault = choice.on("fault").at(host.0.into());
@@ -135,7 +146,7 @@ impl Clients {
     }
 
     fn any_message(&self, choice: Choice) -> String {
-        let count = self.0.agents.len() as u64;
+        let count = self.initial.agents.len() as u64;
         self.message(choice.on("agent").below(count.max(1)), choice)
     }
 }
@@ -143,10 +154,20 @@ impl Clients {
 impl Commands for Clients {
     const NAME: &'static str = "agents";
     const LISTENER: ListenerId = MASTERS;
+    const SMALL_RUNS: u8 = 5;
 
     fn burst(&self, _: u8, choice: Choice, count: u64) -> Vec<u8> {
         let message = |at| self.any_message(choice.at(at)).into_bytes();
         (0..count).flat_map(message).collect()
+    }
+
+    /// Nothing tells which messages only read.
+    fn small_request(&self, _: bool, choice: Choice) -> Vec<u8> {
+        self.message(self.contended, choice).into_bytes()
+    }
+
+    fn tolerates_early_faults(&self) -> bool {
+        true
     }
 
     fn has_volumes(&self) -> bool {
@@ -191,7 +212,7 @@ impl Commands for Clients {
         let choice = builder.choice.on("last").at(host.0.into());
         let heal = builder.heal + slow::allowance(&builder.plan).as_micros();
         builder.open(host, LAST, heal + 1_500 * MS);
-        let agents = self.0.agents.len() as u64;
+        let agents = self.initial.agents.len() as u64;
         let first = choice.on("first").below(agents.max(1));
         let message = |at| self.message((first + at) % agents, choice.at(at));
         let lines: String = (0..agents.min(LAST_AGENTS)).map(message).collect();

@@ -307,10 +307,12 @@ impl Judge {
             let has_ended = theirs
                 .who
                 .is_some_and(|who| self.state(who).ended.is_some());
-            let is_paused = ours.who.is_some_and(|who| self.faults.is_paused(who.host));
+            let is_overdue = |since| past(since, HEARTBEAT + HEARTBEAT_DELAY, now);
+            // A server that has just been paused itself could not have noticed anything.
+            let is_awake = |who: Incarnation| is_overdue(self.faults.last_fault_of(who.host, now));
             ours.up
-                && !is_paused
-                && (has_ended || past(ours.last_received, HEARTBEAT + HEARTBEAT_DELAY, now))
+                && ours.who.is_some_and(is_awake)
+                && (has_ended || is_overdue(ours.last_received))
         };
         let mut sides = self.links.iter().map(|link| &link.sides);
         if sides.any(|[one, other]| is_open([one, other]) || is_open([other, one])) {

@@ -1,0 +1,64 @@
+//! Picks the requests of a small run from the user's workload: the reads and writes of one key.
+
+use crate::simulation::Request;
+use chatroom_sim::linearizability::{Linearizability, Model};
+use chatroom_sim::random::Choice;
+
+/// How many requests show the model's states.
+const SAMPLE: u64 = 32;
+/// How many requests are drawn in search of a suitable one. That is enough for a hundred keys.
+const DRAWS: u64 = 1_000;
+
+/// Returns the key of a request and whether it only reads, or `None` if it is no operation.
+type Classifier<'a> = Box<dyn Fn(&str) -> Option<(String, bool)> + 'a>;
+
+/// A [`Linearizability`] without the type of its model.
+pub(crate) trait Classify: Send + Sync {
+    fn learn(&self, sample: &[String]) -> Classifier<'_>;
+}
+
+impl<M: Model> Classify for Linearizability<M> {
+    fn learn(&self, sample: &[String]) -> Classifier<'_> {
+        Box::new(self.classifier(sample))
+    }
+}
+
+pub(crate) struct Conflicts<'a> {
+    workload: Request,
+    classify: Classifier<'a>,
+    key: Option<String>,
+    /// Whether the sample has a read. A queue has none.
+    has_reads: bool,
+}
+
+impl<'a> Conflicts<'a> {
+    pub(crate) fn new(model: &'a dyn Classify, workload: Request, choice: Choice) -> Self {
+        let sample: Vec<_> = (1..=SAMPLE).map(|id| workload(id, choice.at(id))).collect();
+        let classify = model.learn(&sample);
+        let accesses: Vec<_> = sample.iter().filter_map(|line| classify(line)).collect();
+        let write = accesses.iter().find(|(_, is_read)| !is_read);
+        Self {
+            workload,
+            key: write.map(|(key, _)| key.clone()),
+            has_reads: accesses.iter().any(|(_, is_read)| *is_read),
+            classify,
+        }
+    }
+
+    /// Returns a read or a write of the key. If the workload has none for this id, then at least a
+    /// read is not replaced by a write.
+    pub(crate) fn request(&self, id: u64, is_read: bool, choice: Choice) -> String {
+        let is_read = is_read && self.has_reads;
+        let mut second_best = None;
+        for line in (0..DRAWS).map(|draw| (self.workload)(id, choice.at(draw))) {
+            match (self.classify)(&line) {
+                Some((key, reads)) if reads == is_read && Some(&key) == self.key.as_ref() => {
+                    return line;
+                }
+                Some((_, reads)) if reads == is_read => second_best = Some(line),
+                Some(_) | None => {}
+            }
+        }
+        second_best.unwrap_or_else(|| (self.workload)(id, choice))
+    }
+}

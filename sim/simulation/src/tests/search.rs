@@ -1,0 +1,162 @@
+//! Small runs, faults from the first moment, and how often properties run.
+
+use super::*;
+use chatroom_sim::generate::WARM_UP;
+use chatroom_sim::plan::ScheduledChange;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+/// Has a write, a read, and an operation that never succeeds.
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct Cell(String);
+
+impl Model for Cell {
+    type Operation = String;
+    type Output = String;
+
+    fn apply(&mut self, operation: &String) -> String {
+        match operation.split_once(' ') {
+            Some(("set", value)) => std::mem::replace(&mut self.0, value.into()),
+            Some(_) => "differs".into(),
+            None => self.0.clone(),
+        }
+    }
+}
+
+fn cells() -> Simulation<Tickets> {
+    let request = |line: &str| {
+        let (key, operation) = line.split_once(' ').unwrap();
+        Request::Operation(key.into(), operation.into())
+    };
+    let workload = |id: u64, choice: Choice| {
+        let operations = [format!("set {id}"), format!("cas never {id}"), "get".into()];
+        let operation = choice.on("what").pick(&operations).unwrap();
+        format!("k{} {operation}", choice.on("key").below(20))
+    };
+    let checker = Linearizability::new(Cell(String::new()), request, |_| Reply::Unknown);
+    Simulation::new(workload).linearizable(checker)
+}
+
+fn plans(simulation: &Simulation<Tickets>, profile: Profile, seeds: u64) -> Vec<Plan> {
+    let plan = |seed| AnySubject::plan(simulation, seed, profile);
+    (0..seeds).map(plan).collect()
+}
+
+fn is_small(plan: &Plan) -> bool {
+    let mut clients = plan.events.iter().filter_map(|event| event.change.client());
+    clients.any(|client| client.number >= 16)
+}
+
+fn request(event: &ScheduledChange) -> Option<(Host, &str)> {
+    match &event.change {
+        Change::Say(client, bytes) => Some((client.host, str::from_utf8(bytes).unwrap())),
+        _ => None,
+    }
+}
+
+fn is_fault(event: &ScheduledChange) -> bool {
+    event.change.client().is_none() && !matches!(event.change, Change::Start(_) | Change::Heal)
+}
+
+#[test]
+fn a_small_run_has_one_key_and_ends_with_reads_around_a_restart() {
+    let mut sizes = BTreeSet::new();
+    for plan in plans(&cells(), Profile::Swarm, 120)
+        .into_iter()
+        .filter(is_small)
+    {
+        sizes.insert(plan.hosts);
+        let lines = plan.events.iter().filter_map(request);
+        let keys: BTreeSet<_> = lines.map(|(_, line)| line.split(' ').next()).collect();
+        assert_eq!(keys.len(), 1, "{plan}");
+
+        let healed = plan
+            .events
+            .iter()
+            .skip_while(|event| event.change != Change::Heal);
+        let mut rounds = vec![BTreeSet::new()];
+        for event in healed.filter(|event| event.at < plan.phases.heal) {
+            if let Change::Kill(Host(0), _) = event.change {
+                rounds.push(BTreeSet::new());
+            }
+            rounds
+                .last_mut()
+                .unwrap()
+                .extend(request(event).map(|(host, _)| host));
+        }
+        let everywhere: BTreeSet<_> = (0..plan.hosts).map(Host).collect();
+        assert_eq!(rounds, [everywhere.clone(), everywhere], "{plan}");
+
+        let healed = plan
+            .events
+            .iter()
+            .skip_while(|event| event.change != Change::Heal);
+        let mut last = healed.filter_map(request);
+        assert!(last.all(|(_, line)| line.ends_with(" get\n")), "{plan}");
+    }
+    assert!(sizes.contains(&6) && sizes.contains(&7), "{sizes:?}");
+}
+
+#[test]
+fn small_runs_and_early_faults_keep_to_the_profile() {
+    let plans = plans(&cells().unreliable_messages(), Profile::Crash, 40);
+    assert!(plans.iter().any(is_small));
+    for plan in plans {
+        let mut faults = plan.events.iter().filter(|event| is_fault(event));
+        let is_crash = |change: &Change| matches!(change, Change::Kill(..) | Change::Disk(..));
+        assert!(faults.all(|event| is_crash(&event.change)), "{plan}");
+    }
+}
+
+#[test]
+fn a_seed_returns_the_small_run_that_fails() {
+    let simulation = unique_tickets().configure(|config| config.protocol = true);
+    let mut failures = 0;
+    for plan in plans(&simulation, Profile::Crash, 40)
+        .into_iter()
+        .filter(is_small)
+    {
+        let swept = sweep_seed(&simulation, plan.seed, Profile::Crash).violation;
+        let saved = Plan::parse(plan.to_string().as_bytes()).unwrap();
+        assert_eq!(simulation.verdict(&saved).unwrap().violation, swept);
+        failures += u32::from(swept.is_some());
+    }
+    assert!(failures > 0);
+}
+
+#[test]
+fn faults_strike_during_the_warm_up_unless_the_simulation_may_rely_on_it() {
+    let early = |simulation: Simulation<Tickets>| -> BTreeSet<bool> {
+        let is_early = |event: &ScheduledChange| is_fault(event) && event.at.as_micros() < WARM_UP;
+        let plans = plans(&simulation.servers(3), Profile::Chaos, 30).into_iter();
+        let early = plans.filter(|plan| plan.events.iter().any(is_early));
+        early.map(|plan| is_small(&plan)).collect()
+    };
+    let in_long_and_small_runs = BTreeSet::from([false, true]);
+    let observed = || tickets().observer(|_| ());
+    assert_eq!(early(tickets()), in_long_and_small_runs);
+    assert_eq!(early(observed().early_faults(true)), in_long_and_small_runs);
+    assert_eq!(early(observed()), BTreeSet::new());
+    assert_eq!(early(tickets().early_faults(false)), BTreeSet::new());
+}
+
+#[test]
+fn always_sees_every_change_and_no_heartbeat() {
+    let checks = |end: u64| {
+        let count = Arc::new(AtomicU64::new(0));
+        let states = Arc::new(AtomicU64::new(0));
+        let counters = [Arc::clone(&count), Arc::clone(&states)];
+        let simulation = tickets().always("counted", move |cluster| {
+            let issued: u64 = cluster.servers().map(|(_, server)| server.issued).sum();
+            counters[0].fetch_add(1, Relaxed);
+            counters[1].fetch_or(1 << issued, Relaxed);
+        });
+        simulation.assert_plan_passes(&format!(
+            "chatroom-plan 1\nseed 1\nhosts 2\nend {end}\nat 0 start 0\nat 0 start 1\n\
+             at 1000 open 0/0 1\nat 500000 say 0/0 \"a\\n\"\nat 600000 say 0/0 \"b\\n\"\n"
+        ));
+        assert_eq!(states.load(Relaxed), 0b111);
+        count.load(Relaxed)
+    };
+    assert_eq!(checks(60_000_000), checks(3_000_000));
+}

@@ -1,0 +1,167 @@
+//! Small runs: a few conflicting requests, faults between single messages, and then reads.
+//!
+//! In a long run, later writes cover the damage of a race before any client sees it. A small run
+//! costs a fraction of a long one, so a seed tries several, and its plan is the first that fails.
+
+use super::draft::{Draft, Tactic};
+use super::race::Race;
+use super::trial::direct;
+use super::{Commands, Families, MS, PlanBuilder, WARM_UP};
+use crate::engine::{Engine, World};
+use crate::observer::Observer;
+use crate::plan::{Plan, ScheduledChange};
+use crate::random::Choice;
+use crate::subject::{AnySubject, Subject, prepare};
+use chatroom_machine::{Instant, ListenerId};
+
+/// How long after the warm-up a small run must be over, in microseconds.
+pub(super) const TIME: u64 = 8_000 * MS;
+/// The numbers of servers. Quorums of different sizes need many servers to differ.
+pub(super) const HOSTS: [u16; 16] = [2, 3, 3, 3, 3, 3, 4, 5, 5, 5, 6, 6, 6, 7, 7, 7];
+/// Each request has a client of its own, so that none waits behind another. The lower numbers are
+/// left to the workload.
+const FIRST_CLIENT: u8 = 16;
+const WRITES: usize = 16;
+/// The reads besides those at the end.
+const EARLY_READS: usize = 16;
+
+/// What the small runs of a seed may consist of.
+#[derive(Clone, Debug)]
+pub(super) struct Material {
+    /// How many runs to try.
+    count: u64,
+    pub(super) families: Families,
+    pub(super) has_volumes: bool,
+    /// When the first step may happen, in microseconds.
+    pub(super) earliest: u64,
+    pub(super) listener: ListenerId,
+    pub(super) writes: Vec<Request>,
+    pub(super) early_reads: Vec<Request>,
+    /// Two for each server.
+    pub(super) last_reads: Vec<Request>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Request {
+    pub(super) client: u8,
+    pub(super) greeting: Option<&'static [u8]>,
+    pub(super) bytes: Vec<u8>,
+}
+
+impl<C: Commands> PlanBuilder<'_, C> {
+    pub(super) fn small_runs(&self) -> Tactic {
+        let mut clients = FIRST_CLIENT..=u8::MAX;
+        let mut requests = |count, is_read| {
+            let request = |client: u8| {
+                let choice = self.choice.on("small requests").at(client.into());
+                Request {
+                    client,
+                    greeting: self.commands.greeting(client),
+                    bytes: self.commands.small_request(is_read, choice),
+                }
+            };
+            clients.by_ref().take(count).map(request).collect()
+        };
+        let may_begin_early = self.commands.tolerates_early_faults();
+        Tactic::Small(Material {
+            count: (3 * u64::from(C::SMALL_RUNS)).div_ceil(self.plan.hosts.into()),
+            families: self.families,
+            has_volumes: self.commands.has_volumes(),
+            earliest: if may_begin_early { 0 } else { WARM_UP },
+            listener: C::LISTENER,
+            writes: requests(WRITES, false),
+            early_reads: requests(EARLY_READS, true),
+            last_reads: requests(2 * usize::from(self.plan.hosts), true),
+        })
+    }
+}
+
+/// A small run that was tried.
+struct Attempt {
+    added: Vec<ScheduledChange>,
+    ended: Instant,
+    /// Whether the checker has objected. It may be wrong, since it was prepared for another plan.
+    is_suspect: bool,
+    /// Whether one of its last reads got no reply.
+    is_stalled: bool,
+}
+
+/// Tries small runs on `plan`, and returns the changes of the one that becomes the seed's. `submit`
+/// returns the complete plan with some changes.
+pub(super) fn search<S: Subject>(
+    subject: &S,
+    plan: &Plan,
+    (draft, material): (&Draft, &Material),
+    submit: impl Fn(Vec<ScheduledChange>) -> Plan,
+) -> Vec<ScheduledChange> {
+    // Otherwise each attempt takes two runs.
+    let cost = if subject.checks_trial_runs() { 1 } else { 2 };
+    let mut kept: Option<Attempt> = None;
+    for number in 0..material.count.div_ceil(cost) {
+        let choice = draft.choice.on("small runs").at(number);
+        let Some(attempt) = attempt(subject, plan, (draft, material), choice) else {
+            break;
+        };
+        if attempt.is_suspect && fails(subject, &submit(attempt.added.clone())) {
+            return attempt.added;
+        }
+        // Only the seed's plan goes on until the servers must have recovered. A run whose reads
+        // have stalled is the likeliest to violate liveness then.
+        if kept.as_ref().is_none_or(|kept| !kept.is_stalled) {
+            kept = Some(attempt);
+        }
+    }
+    kept.map(|attempt| attempt.added).unwrap_or_default()
+}
+
+/// Returns `None` if the subject refuses the plan.
+fn attempt<S: Subject>(
+    subject: &S,
+    plan: &Plan,
+    source: (&Draft, &Material),
+    choice: Choice,
+) -> Option<Attempt> {
+    let (world, checker) = prepare(subject, plan).ok()?;
+    let is_watched = subject.checks_trial_runs();
+    let mut attempt = run(&world, plan, source, choice, is_watched.then_some(checker));
+    if !is_watched {
+        let mut short = plan.clone();
+        short.events.extend_from_slice(&attempt.added);
+        short.events.retain(|event| event.at <= attempt.ended);
+        short.events.sort_by_key(|event| event.at);
+        short.end_at(attempt.ended);
+        attempt.is_suspect = fails(subject, &short);
+    }
+    Some(attempt)
+}
+
+fn fails(subject: &impl Subject, plan: &Plan) -> bool {
+    let verdict = subject.verdict(plan);
+    verdict.is_ok_and(|verdict| verdict.violation.is_some())
+}
+
+fn run<W: World, J: Observer<W::Machine>>(
+    world: &W,
+    plan: &Plan,
+    (draft, material): (&Draft, &Material),
+    choice: Choice,
+    checker: Option<J>,
+) -> Attempt {
+    let describe = |message: &[u8]| world.describe(message);
+    let race = Race::new(plan, (draft, material), choice, &describe);
+    let mut engine = Engine::new(world, plan, (race, checker))
+        .without_hash()
+        .without_backtrace();
+    if draft.has_message_faults {
+        engine.expect_message_faults();
+    }
+    let added = direct(&mut engine);
+    engine.end_now();
+    let outcome = engine.finish();
+    Attempt {
+        added,
+        ended: outcome.ended,
+        is_suspect: outcome.violation.is_some(),
+        is_stalled: outcome.observer.0.is_stalled(),
+    }
+}
