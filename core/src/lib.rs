@@ -140,6 +140,7 @@ mod config;
 mod counters;
 mod error_code;
 mod event;
+mod events;
 mod foreign;
 mod frame;
 mod gate;

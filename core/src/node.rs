@@ -29,7 +29,7 @@ use crate::warning::Warning;
 use crate::wire;
 use alloc::string::String;
 use alloc::vec::Vec;
-use chatroom_machine::{Action, ListenerId, Machine, Memory, Volume, forward};
+use chatroom_machine::{Action, Dropped, ListenerId, Machine, Memory, Volume, forward};
 use erased::{AnyProtocol, Features, Typed};
 
 /// The listener for other servers.
@@ -382,6 +382,11 @@ impl<P: Protocol> Machine for Node<P> {
     fn poll(&mut self) -> Option<Action<Self::Event>> {
         let action = self.erased_mut().poll()?;
         Some(action.map(|event| event.map(|()| self.inner.protocol.next_event())))
+    }
+
+    fn take_dropped(&mut self) -> Dropped {
+        let dropped = self.inner.out.dropped.replace(Dropped::new());
+        dropped.unwrap_or_default()
     }
 
     fn check_invariants(&self) {

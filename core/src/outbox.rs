@@ -1,9 +1,10 @@
-//! A single queue of the messages and replies that are waiting for earlier records to become
-//! durable.
+//! A single queue of the messages, replies and events that are waiting for earlier records to
+//! become durable.
 //!
 //! The layer that owns a connection bounds the output held for that connection, and this module
 //! bounds the messages that a server sends to itself. Output for closed connections is removed
-//! lazily, so the queue can grow to twice the sum of these bounds.
+//! lazily, so the queue can grow to twice the sum of these bounds. Events, and broadcasts for
+//! sessions that resume, are never dropped: like the records that they wait for, they pause clients.
 
 use crate::slots::Slots;
 use crate::volumes::Barrier;
@@ -18,10 +19,14 @@ const OVERHEAD: usize = 128;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Receiver {
     /// A peer, as long as its session on this link lasts.
-    Peer(Conn),
+    Peer(u32, Conn),
+    /// All peers of a protocol whose sessions resume.
+    All,
     Client(Conn),
     /// This server's own protocol.
     Own,
+    /// The driver, which gets the next of the protocol's held events.
+    Log,
 }
 
 /// A message or reply that waits for the disk.
@@ -70,8 +75,8 @@ impl Outbox {
         self.queue.push_back(held);
         if self.size > self.purge_above {
             self.retain(|receiver| match receiver {
-                Receiver::Peer(conn) | Receiver::Client(conn) => slots.owner(conn).is_ok(),
-                Receiver::Own => true,
+                Receiver::Peer(_, conn) | Receiver::Client(conn) => slots.owner(conn).is_ok(),
+                Receiver::All | Receiver::Own | Receiver::Log => true,
             });
         }
     }

@@ -11,7 +11,7 @@ use crate::slots::{Owner, Slots};
 use crate::timers::{Timer, Timers};
 use crate::volumes::Barrier;
 use alloc::collections::VecDeque;
-use chatroom_machine::{Action, Conn, Instant, ListenerId};
+use chatroom_machine::{Action, Conn, Dropped, Instant, ListenerId, RemoteId};
 use core::hash::{Hash, Hasher};
 
 /// The outputs of a node, and the time of the current call.
@@ -42,11 +42,14 @@ pub(crate) struct Outputs {
     /// can tell whether a protocol overrides them.
     pub(crate) ran_default_method: bool,
     pub(crate) outbox: Outbox,
+    /// The messages without a link, once somebody has asked for them. Whoever asks takes them after
+    /// every call.
+    pub(crate) dropped: Option<Dropped>,
     /// The protocol's random numbers. The mesh has its own, so that neither disturbs the other.
     pub(crate) rng: Rng,
 }
 
-/// Excludes the counters and `ran_default_method`, on which no later behaviour depends. To a model
+/// Excludes the counters and the other fields on which no later behaviour depends. To a model
 /// checker, two nodes that differ only in them are in the same state.
 impl Hash for Outputs {
     fn hash<H: Hasher>(&self, state: &mut H) {
@@ -64,6 +67,7 @@ impl Hash for Outputs {
             flush_when_sent,
             ran_default_method: _,
             outbox,
+            dropped: _,
             rng,
         } = self;
         (outbox, rng).hash(state);
@@ -91,6 +95,7 @@ impl Outputs {
             flush_when_sent: false,
             ran_default_method: false,
             outbox: Outbox::default(),
+            dropped: None,
             rng,
         }
     }
@@ -148,6 +153,14 @@ impl Outputs {
             bytes: bytes.to_vec(),
         };
         self.outbox.push(&self.slots, held);
+    }
+
+    /// Notes that there is no link for a message, which consists of `prefix`, `body` and a newline.
+    #[cold]
+    pub(crate) fn drop_message(&mut self, peer: u32, prefix: &[u8], body: &[u8]) {
+        if let Some(dropped) = &mut self.dropped {
+            dropped.push((RemoteId(peer), [prefix, body, b"\n"].concat()));
+        }
     }
 
     /// Moves the sends on open links behind all other actions, and keeps their order.

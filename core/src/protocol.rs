@@ -6,13 +6,14 @@ use crate::config::{Config, ConfigError, Limits};
 use crate::counters::{NamedGauge, ProtocolGauge};
 use crate::error_code::ErrorCode;
 use crate::event::{CloseReason, NodeEvent};
+use crate::events::Events;
 use crate::mesh::Mesh;
+use crate::outbox::Receiver;
 use crate::outputs::Outputs;
 use crate::run::Run;
 use crate::volumes::{Barrier, Volumes};
 use crate::warning::Warning;
 use alloc::borrow::ToOwned;
-use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
@@ -53,9 +54,9 @@ use core::hash::Hash;
 ///
 /// # Storage
 /// List your logs and snapshots in [`VOLUMES`](Self::VOLUMES), and write records with
-/// [`Context::store`]. Send whatever depends on them with [`Context::send_when_durable`] or
-/// [`Context::reply_when_durable`]. After a restart, [`recovered`](Self::recovered) receives the
-/// records before `start` is called.
+/// [`Context::store`]. Send whatever depends on them with [`Context::send_when_durable`] or its
+/// siblings for replies, broadcasts and events. After a restart, [`recovered`](Self::recovered)
+/// receives the records before `start` is called.
 ///
 /// # Peers
 /// The node connects to all peers, and reports each session with [`peer_up`](Self::peer_up) and
@@ -645,7 +646,7 @@ pub(crate) fn unready<P: Protocol>(protocol: &P, mesh: &Mesh, volumes: &Volumes)
 #[derive(Debug)]
 pub struct Context<'a, E> {
     pub(crate) out: &'a mut Outputs,
-    pub(crate) events: &'a mut VecDeque<E>,
+    pub(crate) events: &'a mut Events<E>,
     pub(crate) mesh: &'a mut Mesh,
     pub(crate) clients: &'a mut Clients,
     pub(crate) volumes: &'a mut Volumes,
@@ -833,6 +834,20 @@ impl<E> Context<'_, E> {
                 self.mesh.hold(self.out, peer, barrier, body);
             }
         }
+    }
+
+    /// Sends `body` to every peer as [`send_when_durable`](Self::send_when_durable) does, but not to
+    /// this server. A protocol that [resumes](Protocol::RESUMES) sessions may call this too: its
+    /// message becomes a [broadcast](Self::broadcast) when it is released.
+    ///
+    /// # Panics
+    /// In the same cases as `broadcast`.
+    pub fn broadcast_when_durable(&mut self, body: &[u8]) {
+        let Some(barrier) = self.barrier() else {
+            return self.broadcast(body);
+        };
+        self.out.counters.broadcasts += 1;
+        self.mesh.hold_for_all(self.out, &barrier, body);
     }
 
     /// Returns the records that new output has to wait for, or `None` if it need not wait at all.
@@ -1087,8 +1102,19 @@ impl<E> Context<'_, E> {
 
     /// Emits an event for logs, metrics and checkers.
     pub fn emit(&mut self, event: E) {
-        self.events.push_back(event);
+        self.events.ready.push_back(event);
         self.out.emit(NodeEvent::Protocol(()));
+    }
+
+    /// Emits an event once every record [stored](Self::store) so far is durable, in order with the
+    /// messages of [`send_when_durable`](Self::send_when_durable). A checker thus never sees a
+    /// decision that a crash could still undo. [`emit`](Self::emit) overtakes held events.
+    pub fn emit_when_durable(&mut self, event: E) {
+        let Some(barrier) = self.barrier() else {
+            return self.emit(event);
+        };
+        self.events.held.push_back(event);
+        self.out.hold(barrier, Receiver::Log, &[]);
     }
 
     /// Returns whether checkers need an event for each message: [`Config::observe`].

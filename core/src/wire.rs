@@ -127,7 +127,8 @@ pub(crate) fn parse<'a>(line: &'a [u8], word: &str, servers: u32) -> Result<Line
             let sender = rest.ok_or(CloseReason::Malformed)?;
             Ok(Line::Ping(parse_id(sender.as_bytes(), servers)?))
         }
-        _ if kind == word => {
+        // A protocol may be called `age` too. Only its messages have a third word.
+        _ if kind == word && (kind != "age" || rest.is_some_and(|rest| rest.contains(' '))) => {
             let (sender, body) = rest
                 .and_then(|r| r.split_once(' '))
                 .ok_or(CloseReason::Malformed)?;
@@ -373,6 +374,13 @@ mod tests {
                 String::from_utf8_lossy(line)
             );
         }
+    }
+
+    #[test]
+    fn a_protocol_may_share_its_word_with_the_reports_of_disks() {
+        let parse = |line| parse(line, "age", 3);
+        assert_eq!(parse(b"age 1 42"), Ok(Line::Message(1, "42")));
+        assert!(matches!(parse(b"age 1.2/1.0"), Ok(Line::DiskVersion(_))));
     }
 
     #[test]

@@ -3,7 +3,12 @@
 
 use crate::{Abandoned, Duration, Instant, Rights, Volume, VolumeId};
 use alloc::borrow::Cow;
+use alloc::vec::Vec;
 use core::fmt;
+
+/// See [`Machine::take_dropped`].
+#[doc(hidden)]
+pub type Dropped = Vec<(RemoteId, Vec<u8>)>;
 
 /// A protocol as a state machine without I/O: a driver reports events to it and polls it for
 /// actions.
@@ -277,6 +282,13 @@ pub trait Machine {
     /// [`LOG_BARRIER`](crate::LOG_BARRIER), which is then recovered in its place.
     fn take_abandoned(&mut self) -> Abandoned {
         Abandoned::new()
+    }
+
+    /// Returns the messages that were dropped for lack of a link since the last call, each with its
+    /// receiver. The machine keeps none before the first call, which only reports of runs make.
+    #[doc(hidden)]
+    fn take_dropped(&mut self) -> Dropped {
+        Dropped::new()
     }
 
     /// Handles a change of the driver's address table, which now has the entries from [`RemoteId`]

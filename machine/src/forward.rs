@@ -105,6 +105,9 @@ macro_rules! forward {
     (@take_abandoned $self:ident, $to:expr) => {
         fn take_abandoned(&mut $self) -> $crate::Abandoned { $to.take_abandoned() }
     };
+    (@take_dropped $self:ident, $to:expr) => {
+        fn take_dropped(&mut $self) -> $crate::Dropped { $to.take_dropped() }
+    };
     (@handle_recovered $self:ident, $to:expr) => {
         $crate::forward!(@call $self, $to, handle_recovered(volume: $crate::VolumeId, number: u64,
             record: &[u8]) -> ());

@@ -52,6 +52,8 @@ mod storage;
 mod time;
 
 pub use checked::{Breach, Checked, Checks, Rule, Side};
+#[doc(hidden)]
+pub use contract::Dropped;
 pub use contract::*;
 pub use mapped::Mapped;
 pub use memory::{Memory, PAGES_SIZE, Pages};

@@ -35,7 +35,7 @@ impl<M: Machine, N: Event> Machine for Mapped<M, N> {
     forward!(self, self.machine => volumes, handle_recovered, handle_recovery_done, refusal,
         handle_start, handle_accepted, handle_accept_failed, handle_dialled, handle_rights,
         handle_bytes, handle_sent, handle_disconnected, handle_stored, handle_remotes,
-        handle_free_space, take_abandoned,
+        handle_free_space, take_abandoned, take_dropped,
         handle_timeout, handle_shutdown, pending, unsaved, poll_timeout, suspects, input_room,
         client_listener, urgent_input, check_invariants);
 

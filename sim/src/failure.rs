@@ -7,6 +7,10 @@ mod messages;
 mod rows;
 mod timeline;
 
+pub(crate) use causes::causes;
+pub(crate) use messages::messages;
+pub(crate) use timeline::story;
+
 use crate::generate::Profile;
 use crate::observer::Violation;
 use crate::plan::{Plan, PlanError};
@@ -29,7 +33,7 @@ const REASON_TAIL: usize = 300;
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Failure {
-    /// The seed of the plan.
+    /// The seed of the original plan.
     pub seed: u64,
     /// The smallest plan found that violates the same property as the original plan.
     pub plan: Plan,
@@ -42,7 +46,8 @@ pub struct Failure {
     pub lines: Vec<String>,
     /// Where the plan was saved.
     pub path: Option<PathBuf>,
-    /// The command that replays the plan, without the path.
+    /// The command that replays the plan, without the path. If it is empty, as in a test, the report
+    /// names no commands.
     pub replay: String,
     /// Whether shrinking has used up its budget, so that a smaller plan may fail too.
     pub is_unfinished: bool,
@@ -78,6 +83,7 @@ impl Failure {
         };
         let shrunk = shrink_plan(subject, plan, violation.property, budget);
         let mut failure = Self::unrecorded(shrunk.plan, violation, replay);
+        failure.seed = plan.seed;
         failure.runs = shrunk.runs;
         failure.is_unfinished = budget.runs > 0 && !shrunk.minimal;
         let (recorder, again) = record(subject, &failure.plan)?;
@@ -88,7 +94,7 @@ impl Failure {
             failure.divergence = Some(divergence::find(subject, &failure.plan));
         }
         if let Some(again) = again {
-            failure.lines = timeline::lines(&rows::rows(&recorder, &again), &again.text);
+            failure.lines = timeline::lines(&recorder, &again, !replay.is_empty());
             failure.violation = again;
             failure.recording = Recording(Some(recorder.into()));
         }
@@ -122,7 +128,19 @@ impl Failure {
         seen: Violation,
         replay: &str,
     ) -> Self {
-        let again = Self::of_seed(subject, seed, profile, Budget::default(), replay);
+        Self::within(subject, (seed, profile), seen, Budget::default(), replay)
+    }
+
+    /// Like [`of_violation`](Self::of_violation), but with any budget.
+    #[doc(hidden)]
+    pub fn within(
+        subject: &dyn AnySubject,
+        (seed, profile): (u64, Profile),
+        seen: Violation,
+        budget: Budget,
+        replay: &str,
+    ) -> Self {
+        let again = Self::of_seed(subject, seed, profile, budget, replay);
         let again = again.filter(|again| again.violation.property == seen.property);
         again.unwrap_or_else(|| {
             let mut failure = Self::unrecorded(subject.plan(seed, profile), seen, replay);
@@ -172,13 +190,14 @@ impl Failure {
         let (Some(plan), Recording(Some(recorder))) = (&self.path, &self.recording) else {
             return Ok(None);
         };
+        let replay = [("replay", format!("{} {}", self.replay, plan.display()))];
         let page = Page {
             title: &format!("A run of {}", plan.display()),
             plan: Some(&self.plan),
             recorder,
             violation: Some(&self.violation),
             log: &|record| subject.log(record),
-            notes: &[("replay", format!("{} {}", self.replay, plan.display()))],
+            notes: if self.replay.is_empty() { &[] } else { &replay },
         };
         let path = plan.with_extension("html");
         fs::write(&path, html(&page))?;
@@ -231,7 +250,10 @@ impl fmt::Display for Failure {
         }
         if let Some(path) = &self.path {
             let path = path.display();
-            write!(f, "\nplan: {path}\nreplay: {} {path}", self.replay)?;
+            write!(f, "\nplan: {path}")?;
+            if !self.replay.is_empty() {
+                write!(f, "\nreplay: {} {path}", self.replay)?;
+            }
         }
         Ok(())
     }

@@ -208,4 +208,5 @@ pub mod sweep;
 pub mod trace;
 pub mod view;
 pub mod waiver;
-mod wire;
+#[doc(hidden)]
+pub mod wire;

@@ -6,11 +6,16 @@
 //! rounds of faults with their repairs. It then removes blocks of requests and of changes, halving
 //! the block size down to one, simplifies the network settings, shortens the run and rounds the
 //! times. It repeats these passes until none makes progress.
+//!
+//! A race defeats all that: without an earlier request, later messages miss the faults that they met.
+//! While a plan is long, the shrinker therefore also tries large cuts with other seeds, in which the
+//! same faults may hit another race.
 
 mod parts;
 
 use crate::names::{Client, Host};
 use crate::plan::{Change, Direction, Net, Plan, SPLIT_BATCHES_NOTE};
+use crate::random::Choice;
 use chatroom_machine::{Duration, Instant};
 use parts::Parts;
 use std::collections::BTreeSet;
@@ -19,6 +24,10 @@ use std::time::{Duration as StdDuration, Instant as StdInstant};
 
 /// A smaller plan may fail this much later than the original one.
 const SLACK: Duration = Duration::from_millis(1_000);
+/// A plan with more lines or requests than this is long.
+const SHORT: usize = 30;
+/// How many cuts in a row may be in vain before the shrinker keeps a plan's seed.
+const RESEEDS: u64 = 400;
 
 /// The limits of shrinking.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,12 +39,12 @@ pub struct Budget {
 }
 
 impl Default for Budget {
-    /// 20,000 runs. [`shrink_plan`](crate::subject::shrink_plan) also limits the simulated events of
-    /// this budget, so the limit of 45 seconds ends only a search whose handlers are very slow.
+    /// 20,000 runs, and a time that never runs out. [`shrink_plan`](crate::subject::shrink_plan)
+    /// also limits the simulated events of this budget.
     fn default() -> Self {
         Self {
             runs: 20_000,
-            time: StdDuration::from_secs(45),
+            time: StdDuration::from_secs(u32::MAX.into()),
         }
     }
 }
@@ -83,13 +92,26 @@ pub(crate) fn shrink_before(
     if failed_at + SLACK < plan.phases.end {
         shrinker.edit(|plan| plan.end_at(failed_at + SLACK));
     }
+    // If runs are expensive, there may be only a few.
+    shrinker.drop_blocks(Parts::requests, 1);
+    // The size up to which other seeds are worth trying.
+    let mut hopeful = usize::MAX;
     loop {
         let before = shrinker.best.clone();
-        shrinker.drop_blocks(Parts::kinds);
+        shrinker.drop_blocks(Parts::kinds, usize::MAX);
         shrinker.drop_hosts();
-        shrinker.drop_blocks(Parts::rounds);
-        shrinker.drop_blocks(Parts::requests);
-        shrinker.drop_blocks(Parts::lines);
+        while (SHORT + 1..hopeful).contains(&size(&shrinker.best)) {
+            let long = size(&shrinker.best);
+            shrinker.drop_blocks(Parts::rounds, 8);
+            shrinker.drop_blocks(Parts::requests, 8);
+            shrinker.drop_blocks(Parts::lines, 8);
+            if size(&shrinker.best) >= long * 3 / 4 && !shrinker.reseed() {
+                hopeful = size(&shrinker.best) * 3 / 4;
+            }
+        }
+        shrinker.drop_blocks(Parts::rounds, usize::MAX);
+        shrinker.drop_blocks(Parts::requests, usize::MAX);
+        shrinker.drop_blocks(Parts::lines, usize::MAX);
         shrinker.heal_at_once();
         shrinker.simplify_net();
         shrinker.edit(|plan| _ = plan.notes.remove(SPLIT_BATCHES_NOTE));
@@ -155,10 +177,11 @@ impl Shrinker<'_> {
     }
 
     /// Removes blocks of the plan's parts, the last ones first, as the end of a run matters least.
-    fn drop_blocks(&mut self, parts_of: fn(&Plan) -> Parts) {
+    /// The blocks get smaller until there would be more than `most`.
+    fn drop_blocks(&mut self, parts_of: fn(&Plan) -> Parts, most: usize) {
         let mut parts = parts_of(&self.best);
         let mut size = parts.len();
-        while size > 0 {
+        while size > 0 && parts.len() / size <= most {
             let mut end = parts.len();
             while end > 0 {
                 let start = end.saturating_sub(size);
@@ -169,6 +192,28 @@ impl Shrinker<'_> {
             }
             size /= 2;
         }
+    }
+
+    /// Tries other seeds without a large part of the requests or faults. Returns whether one fails.
+    fn reseed(&mut self) -> bool {
+        let requests = Parts::requests(&self.best).len();
+        // Few requests leave little to shift.
+        let tries = RESEEDS.min(10 * requests as u64);
+        let choice = Choice::seed(self.best.seed).on("shrinking");
+        (0..tries).map(|index| choice.at(index)).any(|choice| {
+            self.edit(|plan| {
+                plan.seed = choice.on("seed").below(1_000_000);
+                if choice.on("by key").chance(300) {
+                    Parts::requests(plan).remove_alike(plan, choice.on("key"));
+                }
+                if Parts::requests(plan).len() > requests * 3 / 4 {
+                    Parts::requests(plan).remove_third(plan, choice.on("requests"));
+                }
+                if choice.on("has fewer faults").chance(300) {
+                    Parts::rounds(plan).remove_third(plan, choice.on("rounds"));
+                }
+            })
+        })
     }
 
     /// Replaces the repairs of each round by one `heal`, which is a single line.
@@ -250,6 +295,11 @@ impl Shrinker<'_> {
             }
         }
     }
+}
+
+/// Returns the number of a plan's lines, or of its requests if those are more.
+fn size(plan: &Plan) -> usize {
+    plan.events.len().max(Parts::requests(plan).len())
 }
 
 fn round(at: Instant, unit: u64) -> Instant {

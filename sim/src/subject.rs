@@ -7,10 +7,12 @@ mod recording;
 pub use erased::erased;
 
 use crate::engine::flood::FLOOD;
-use crate::engine::{Engine, Outcome, World};
+use crate::engine::{Engine, INVARIANT, Outcome, World};
 use crate::generate::{Profile, trial};
 use crate::observer::{Observer, Violation};
-use crate::plan::{FLOOD_LIMIT_NOTE, Plan, PlanError, SAVED_FOR_NOTE, SPLIT_BATCHES_NOTE};
+use crate::plan::{
+    FLOOD_LIMIT_NOTE, INVARIANT_INTERVAL_NOTE, Plan, PlanError, SAVED_FOR_NOTE, SPLIT_BATCHES_NOTE,
+};
 use crate::shrink::{Budget, Shrunk, shrink, shrink_before};
 use crate::sometimes::Sometimes;
 use crate::sweep::Verdict;
@@ -21,6 +23,8 @@ use std::cell::Cell;
 
 /// How many events shrinking may simulate by default. Most protocols need a few seconds for them.
 const DEFAULT_WORK: u64 = 10_000_000;
+/// However expensive the failing run is, shrinking may simulate this many times its events.
+const DEFAULT_RUNS: u64 = 100;
 
 /// A system under test: a protocol's servers, with a plan generator and a checker.
 pub trait Subject {
@@ -299,9 +303,36 @@ pub fn record(
 /// Shrinks a plan while it still violates `property`. If an assertion has failed, it must remain the
 /// same one.
 ///
-/// The [default budget](Budget::default) ends after a fixed number of simulated events, so that the
-/// result does not depend on the computer or its load.
+/// The [default budget](Budget::default) ends after a number of simulated events, so that the result
+/// does not depend on the computer or its load.
+///
+/// The result may have another seed. If it violates an invariant, it checks them after every input.
 pub fn shrink_plan(
+    subject: &dyn AnySubject,
+    plan: &Plan,
+    property: &str,
+    budget: Budget,
+) -> Shrunk {
+    let shrunk = shrink_as_it_is(subject, plan, property, budget);
+    // Otherwise a report would blame whichever input happened to precede the check.
+    let mut exact = shrunk.plan.clone();
+    exact.add_note(INVARIANT_INTERVAL_NOTE, 1);
+    let still_fails = || {
+        let violation = subject
+            .verdict(&exact)
+            .ok()
+            .and_then(|verdict| verdict.violation);
+        violation.is_some_and(|violation| violation.property == property)
+    };
+    if property != INVARIANT || budget.runs == 0 || exact == shrunk.plan || !still_fails() {
+        return shrunk;
+    }
+    let mut again = shrink_as_it_is(subject, &exact, property, budget);
+    again.runs += shrunk.runs;
+    again
+}
+
+fn shrink_as_it_is(
     subject: &dyn AnySubject,
     plan: &Plan,
     property: &str,
@@ -332,7 +363,9 @@ pub fn shrink_plan(
             })
         })
     };
-    let is_exhausted = || budget == Budget::default() && work.get() >= DEFAULT_WORK;
+    let cost = original.as_ref().map_or(0, |verdict| verdict.events);
+    let most = DEFAULT_WORK.max(DEFAULT_RUNS * cost);
+    let is_exhausted = || budget == Budget::default() && work.get() >= most;
     match &original {
         Some(verdict) => {
             let failed_at = Instant::from_micros(verdict.simulated);

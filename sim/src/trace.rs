@@ -3,9 +3,11 @@
 //! caused what.
 
 mod messages;
+mod states;
 mod unsynced;
 mod write;
 
+pub(crate) use messages::{Fate, Loss};
 pub use write::{Format, write_json_string};
 
 use crate::names::{Client, Host, Incarnation, Peer};
@@ -14,8 +16,9 @@ use crate::plan::{Change, DiskFault};
 use chatroom_machine::Instant;
 use chatroom_machine::{Event as MachineEvent, Level, Machine, VolumeId};
 use std::cell::OnceCell;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt::{self, Write};
+use unsynced::DescribeRecord;
 
 /// How many bytes of a message are shown.
 const SHOWN: usize = 160;
@@ -138,8 +141,12 @@ pub struct Recorder {
     /// The protocol's messages that each read or write between servers completes, once they are
     /// [named](Self::name_messages).
     pub(crate) messages: Option<BTreeMap<usize, Vec<String>>>,
-    /// The writes that later ones have overtaken, and that have not arrived since.
-    pub(crate) lost: BTreeSet<usize>,
+    /// The messages that never arrived, once they are named.
+    pub(crate) losses: Vec<Loss>,
+    /// The latest descriptions of each server's state, each with the index from which it holds.
+    pub(crate) states: BTreeMap<Host, VecDeque<(usize, String)>>,
+    /// See [`World::describe_settings`](crate::engine::World::describe_settings).
+    pub(crate) settings: Option<String>,
     /// The records that a host had not synced when the change at this index killed it.
     pub(crate) unsynced: BTreeMap<usize, Vec<String>>,
     /// The number of the first record that is not durable, in each volume of each host.
@@ -211,23 +218,32 @@ impl<M: Machine> Observer<M> for Recorder {
         context: &Context<'_, M>,
         event: &Event<'_, M::Event>,
     ) -> Result<(), Violation> {
+        self.add(context, event, &|_, _| None);
+        Ok(())
+    }
+}
+
+impl Recorder {
+    pub(crate) fn add<M: Machine>(
+        &mut self,
+        context: &Context<'_, M>,
+        event: &Event<'_, M::Event>,
+        describe: DescribeRecord<'_>,
+    ) {
         if let Event::Change {
             change: Change::Kill(host, _) | Change::Disk(host, DiskFault::PowerCut),
         } = event
             && let Some(machine) = context.machine(*host)
         {
-            let texts = self.describe_unsynced(*host, machine);
+            let texts = self.describe_unsynced(*host, machine, describe);
             self.unsynced.insert(self.records.len(), texts);
         } else if let Event::Disk { who, event } = *event {
             self.note_durable(who.host, event);
         }
         let draft = self.draft(event);
         self.push(context.now, context.step, draft);
-        Ok(())
     }
-}
 
-impl Recorder {
     /// Records an event that no engine reported, such as one from a recording. Events must come in
     /// chronological order, and each cause before its effects.
     pub fn record<N: MachineEvent>(&mut self, at: Instant, event: &Event<'_, N>) {
@@ -511,8 +527,7 @@ impl Recorder {
         let ends = self.links.get_mut(&link).expect("`ends` has added it");
         let writes = &mut ends.writes[sender];
         let skipped = writes.partition_point(|write| write.end <= offset);
-        self.lost
-            .extend(writes.drain(..skipped).map(|write| write.record));
+        writes.drain(..skipped);
         let mut from = Vec::new();
         while let Some(write) = writes.front().copied() {
             from.push(write.record);
@@ -528,14 +543,12 @@ impl Recorder {
     }
 
     /// Returns the write of a message that `reader` gets late or again.
-    fn find_write(&mut self, link: u64, reader: Peer, offset: u64) -> Option<usize> {
-        let write = self.records.iter().rposition(|record| {
+    fn find_write(&self, link: u64, reader: Peer, offset: u64) -> Option<usize> {
+        self.records.iter().rposition(|record| {
             (record.kind, record.link) == ("sent", Some(link))
                 && record.lane != Lane::from(reader)
                 && record.range.is_some_and(|(start, _)| start <= offset)
-        })?;
-        self.lost.remove(&write);
-        Some(write)
+        })
     }
 
     fn add_close(&mut self, link: u64, by: Peer) {

@@ -7,8 +7,6 @@ use crate::engine::panics;
 use crate::trace::{one_line, shown};
 use std::fmt::Write;
 
-/// The first words of the heartbeats and handshakes that servers exchange below any protocol.
-pub(crate) const UPKEEP: [&str; 5] = ["ping", "hello", "from", "ack", "age"];
 /// How many bytes a hex dump shows, and how many characters a description.
 const DUMPED: usize = 24;
 const DESCRIBED: usize = 1_000;
@@ -16,8 +14,9 @@ const DESCRIBED: usize = 1_000;
 /// See [`World::describe`](crate::engine::World::describe).
 pub(crate) type Describe<'a> = &'a dyn Fn(&[u8]) -> Option<String>;
 
+/// A message of a protocol, or one of the core's own lines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Message<'a> {
+pub struct Message<'a> {
     /// `WORD SENDER ` with its last space, or nothing if the line does not begin like that.
     prefix: &'a [u8],
     body: &'a [u8],
@@ -47,13 +46,17 @@ impl<'a> Message<'a> {
 
     /// Returns whether it only keeps the link alive.
     pub(crate) fn is_upkeep(self) -> bool {
-        let line = if self.prefix.is_empty() {
+        is_upkeep(if self.prefix.is_empty() {
             self.body
         } else {
             self.prefix
-        };
-        let word = line.split(|byte| *byte == b' ').next();
-        line.is_empty() || UPKEEP.iter().any(|known| word == Some(known.as_bytes()))
+        })
+    }
+
+    /// Returns what the protocol has sent, or `None` for the core's own lines.
+    #[must_use]
+    pub fn body(self) -> Option<&'a [u8]> {
+        (!self.is_upkeep()).then_some(self.body)
     }
 
     /// Returns the protocol's own description. A decoder may panic on corrupted bytes.
@@ -62,10 +65,7 @@ impl<'a> Message<'a> {
             return None;
         }
         let text = panics::catch(|| describe(self.body)).ok()??;
-        Some(match text.char_indices().nth(DESCRIBED) {
-            Some((end, _)) => one_line(&text[..end]) + "…",
-            None => one_line(&text),
-        })
+        Some(abridged(&text))
     }
 
     /// Returns its size and its first bytes, if it is not text.
@@ -95,6 +95,25 @@ impl<'a> Message<'a> {
     }
 }
 
+/// Returns whether a line is a heartbeat or a handshake, which servers exchange below any protocol.
+#[must_use]
+pub fn is_upkeep(line: &[u8]) -> bool {
+    match line.split(|byte| *byte == b' ').next() {
+        Some(b"ping" | b"hello" | b"from" | b"ack") => true,
+        // A protocol may have this word, but only its messages name a sender.
+        Some(b"age") => prefix_length(line).is_none(),
+        Some(_) | None => line.is_empty(),
+    }
+}
+
+/// Returns a description as one line of bounded length.
+pub(crate) fn abridged(text: &str) -> String {
+    match text.char_indices().nth(DESCRIBED) {
+        Some((end, _)) => one_line(&text[..end]) + "…",
+        None => one_line(text),
+    }
+}
+
 fn prefix_length(line: &[u8]) -> Option<usize> {
     let mut words = line.splitn(3, |byte| *byte == b' ');
     let word = words.next()?;
@@ -111,15 +130,15 @@ pub(crate) fn is_binary(bytes: &[u8]) -> bool {
 }
 
 /// One direction of a link.
-#[derive(Debug, Default)]
-pub(crate) struct Stream {
+#[derive(Clone, Debug, Default)]
+pub struct Stream {
     /// The beginning of the next message.
     unfinished: Vec<u8>,
 }
 
 impl Stream {
     /// Calls `each` with the messages that `bytes` complete.
-    pub(crate) fn push(&mut self, bytes: &[u8], mut each: impl FnMut(Message<'_>)) {
+    pub fn push(&mut self, bytes: &[u8], mut each: impl FnMut(Message<'_>)) {
         self.unfinished.extend_from_slice(bytes);
         // Every message ends in a newline.
         if !bytes.contains(&b'\n') {
@@ -158,6 +177,16 @@ mod tests {
             let dump = Message { prefix, body }.dumped();
             assert_eq!(dump.is_none(), byte.is_ascii_graphic(), "{byte}");
         }
+    }
+
+    #[test]
+    fn only_the_cores_own_lines_have_no_body() {
+        let lines = b"ping 1\nhello age 1 3 1\nfrom 1 2 3\nack 7\nage 1.2/1.0\nage 1 42\n";
+        let mut bodies = Vec::new();
+        Stream::default().push(lines, |message| {
+            bodies.extend(message.body().map(<[u8]>::to_vec))
+        });
+        assert_eq!(bodies, [b"42"]);
     }
 
     proptest! {

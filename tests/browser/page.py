@@ -31,6 +31,15 @@ requestAnimationFrame(() => requestAnimationFrame(() => done(performance.now() -
 """
 
 
+# The texts that the next frame draws on the canvas, each with its height.
+TEXTS = """
+const done = arguments[0], pen = document.getElementById("view").getContext("2d"), texts = [];
+pen.fillText = (text, x, y) => texts.push([text, y]);
+document.getElementById("stage").dispatchEvent(new WheelEvent("wheel"));
+requestAnimationFrame(() => requestAnimationFrame(() => { delete pen.fillText; done(texts); }));
+"""
+
+
 def recording(name):
     page = (PAGES / name).read_text(encoding="utf-8")
     return json.loads(re.search(r'id="recording">(.*?)</script>', page, re.DOTALL).group(1))
@@ -52,7 +61,7 @@ class Diagram(unittest.TestCase):
         if not hasattr(cls, "enterClassContext"):
             cls.addClassCleanup(cls.browser.__exit__)
 
-    def show(self, name, scheme="light"):
+    def show(self, name, scheme="light", is_whole=True):
         self.browser.open("about:blank")
         self.browser.set_color_scheme(scheme)
         self.browser.console_errors()
@@ -60,6 +69,8 @@ class Diagram(unittest.TestCase):
         self.browser.open((PAGES / file).as_uri() + mark + event)
         if file.endswith(".html"):
             self.browser.until("return document.body.dataset.ready || document.body.dataset.error", "the page is ready")
+            if is_whole and not self.browser.run("return document.getElementById('whole').checked"):
+                self.browser.press("w")
 
     def screenshot(self, name):
         if SHOTS:
@@ -116,6 +127,39 @@ class Diagram(unittest.TestCase):
         self.browser.click("#culprits button")
         self.assertEqual(self.picked(), events[0])
         self.assertIn("violates the property", self.text_of("live"))
+        self.check_page()
+
+    def test_a_failure_opens_on_its_report_with_all_marks_in_view(self):
+        for name in ("chat", "store", "paxos", "raft"):
+            data = recording(name + ".html")
+            self.show(name + ".html", is_whole=False)
+            self.screenshot("failure-" + name)
+            self.assertEqual(self.shown(), len({*data["violation"]["story"], *data["violation"]["events"]}))
+            height = self.browser.run("return document.getElementById('view').clientHeight")
+            drawn = self.browser.call("POST", "/execute/async", {"script": TEXTS, "args": []})
+            in_view = [text for text, y in drawn if 0 < y < height]
+            for mark in data["violation"]["events"]:
+                text = data["words"][data["text"][mark]]
+                self.assertTrue(any(text.startswith(each.rstrip("…")) for each in in_view if len(each) > 2), text)
+            self.assertTrue(set(data["names"]) & set(in_view) - {""}, "no arrow has a name")
+            story = self.shown()
+            self.browser.click("label:has(#whole)")
+            self.assertGreater(self.shown(), story)
+            self.check_page()
+
+    def test_operations_run_from_a_request_to_its_reply(self):
+        data = recording("store.html")
+        operations = list(zip(data["operations"][::2], data["operations"][1::2]))
+        self.assertIn(data["violation"]["events"][-1], [reply for _, reply in operations])
+        for request, reply in operations:
+            self.assertEqual(data["words"][data["kind"][request]], "sent")
+            self.assertTrue(reply < 0 or data["lane"][reply] == data["lane"][request])
+
+    def test_states_follow_the_selected_event(self):
+        self.show("raft.html")
+        self.assertIn("leader in term", self.text_of("states"))
+        self.browser.press("g")
+        self.assertNotIn("leader", self.text_of("states"))
         self.check_page()
 
     def test_keys_follow_arrows_in_both_directions(self):

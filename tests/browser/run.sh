@@ -20,11 +20,20 @@ done
 pages=$(mktemp -d)
 trap 'rm -rf "$pages"' EXIT
 # For the whole workspace, as `cargo test` built them: other features would compile everything again.
-cargo build --profile test --quiet --locked --workspace --exclude chatroom-chat-server --example diagram --example shop --bin chatroom
+cargo build --profile test --quiet --locked --workspace --exclude chatroom-chat-server --example diagram --example shop --example raft --bin chatroom
 diagram=${CARGO_TARGET_DIR:-target}/debug/examples/diagram
 for file in small.html small.svg wide.html large.html large.svg; do
     "$diagram" "${file%.*}" "$pages/$file"
 done
+# failure NAME PROGRAM OPTION...: keeps the picture that a failing sweep saves.
+failure() {
+    "${CARGO_TARGET_DIR:-target}/debug/$2" sim sweep --failures "$pages/$1" "${@:3}" >/dev/null 2>&1 || true
+    mv "$pages/$1"/*.html "$pages/$1.html"
+}
+failure chat chatroom --broken twice
+failure store chatroom --protocol kv --broken read-locally
+failure paxos chatroom --broken half-is-enough
+failure raft examples/raft --broken vote-forgotten
 python3 tests/browser/page.py "$pages" "$@"
 
 python3 tests/browser/web.py "${CARGO_TARGET_DIR:-target}/debug/chatroom"

@@ -28,10 +28,23 @@ impl Mesh {
     /// whose link broke.
     #[inline]
     pub(crate) fn broadcast(&mut self, out: &mut Outputs, body: &[u8]) {
+        if out.dropped.is_some() {
+            self.drop_broadcast(out, body);
+        }
         let length = self.prefix.len() + body.len() + 1;
         self.broadcast_with(out, 1, length, |mesh| {
             mesh.log.append_line(&mesh.prefix, body)
         });
+    }
+
+    /// Notes the peers that will never get a broadcast.
+    #[cold]
+    fn drop_broadcast(&self, out: &mut Outputs, body: &[u8]) {
+        for (id, peer) in (0..).zip(&self.peers) {
+            if id != self.id && peer.link.is_none() && peer.retained_from.is_none() {
+                out.drop_message(id, &self.prefix, body);
+            }
+        }
     }
 
     /// Returns the batch of a client's lines at the start of `bytes` that are `command` and a
@@ -90,7 +103,7 @@ impl Mesh {
     pub(crate) fn send(&mut self, out: &mut Outputs, peer: u32, body: &[u8]) {
         let link = self.unicast_link(peer);
         let Some(link) = link.and_then(|conn| self.links[conn.slot()].as_mut()) else {
-            return;
+            return out.drop_message(peer, &self.prefix, body);
         };
         let length = link.send(out, &[&self.prefix, body, b"\n"], &self.log);
         self.unicast += length;
@@ -115,9 +128,10 @@ impl Mesh {
             }
             return;
         }
+        let body = frame.as_deref().unwrap_or(body);
         let link = self.unicast_link(peer);
         let Some(link) = link.and_then(|conn| self.links[conn.slot()].as_mut()) else {
-            return;
+            return out.drop_message(peer, &self.prefix, body);
         };
         self.held_count += 1;
         let conn = link.conn;
@@ -125,19 +139,36 @@ impl Mesh {
             // Dropping only this message would leave a gap in the session.
             return self.end(out, conn, CloseReason::FellBehind, false);
         }
-        let body = frame.as_deref().unwrap_or(body);
         link.held += outbox::cost(body);
-        out.hold(barrier, Receiver::Peer(conn), body);
+        out.hold(barrier, Receiver::Peer(peer, conn), body);
+    }
+
+    /// Holds a message for each peer, like [`hold`](Self::hold). If sessions resume, it is instead
+    /// broadcast when it is released.
+    pub(crate) fn hold_for_all(&mut self, out: &mut Outputs, barrier: &Barrier, body: &[u8]) {
+        if self.resumes {
+            let frame = (!self.is_line(body)).then(|| self.frame(body));
+            self.held_count += 1;
+            return out.hold(
+                barrier.clone(),
+                Receiver::All,
+                frame.as_deref().unwrap_or(body),
+            );
+        }
+        let own = self.id;
+        for peer in (0..self.servers()).filter(|peer| *peer != own) {
+            self.hold(out, peer, barrier.clone(), body);
+        }
     }
 
     /// Sends a message that was held for the session on `conn`, unless that session has ended.
-    pub(crate) fn release(&mut self, out: &mut Outputs, conn: Conn, body: &[u8]) {
-        let link = self.links[conn.slot()].as_mut();
-        if let Some(link) = link.filter(|link| link.conn == conn)
-            && let Some(peer) = link.peer()
-        {
-            link.held -= outbox::cost(body);
-            self.send(out, peer, body);
+    pub(crate) fn release(&mut self, out: &mut Outputs, peer: u32, conn: Conn, body: &[u8]) {
+        match &mut self.links[conn.slot()] {
+            Some(link) if link.conn == conn && link.peer().is_some() => {
+                link.held -= outbox::cost(body);
+                self.send(out, peer, body);
+            }
+            Some(_) | None => out.drop_message(peer, &self.prefix, body),
         }
     }
 

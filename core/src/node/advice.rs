@@ -2,9 +2,9 @@
 
 use super::Node;
 use crate::config::Config;
+use crate::events::Events;
 use crate::protocol::{Context, Protocol};
 use crate::run::Run;
-use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -97,7 +97,7 @@ impl<P: Protocol> Node<P> {
         inner.out.ran_default_method = false;
         let mut cx = Context {
             out: &mut inner.out,
-            events: &mut VecDeque::new(),
+            events: &mut Events::new(),
             mesh: &mut inner.mesh,
             clients: &mut inner.clients,
             volumes: &mut inner.volumes,

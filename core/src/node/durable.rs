@@ -1,6 +1,7 @@
-//! Releases the messages and replies that have waited for the disk.
+//! Releases the messages, replies and events that have waited for the disk.
 
 use super::{AnyNode, Phase};
+use crate::event::NodeEvent;
 use crate::outbox::{Held, Receiver};
 use crate::protocol::Receipt;
 use chatroom_machine::Conn;
@@ -22,9 +23,14 @@ impl AnyNode<'_> {
             return false;
         };
         match receiver {
-            Receiver::Peer(conn) => self.mesh.release(&mut self.out, conn, &bytes),
+            Receiver::Peer(peer, conn) => self.mesh.release(&mut self.out, peer, conn, &bytes),
+            Receiver::All => self.mesh.broadcast(&mut self.out, &bytes),
             Receiver::Client(conn) => self.clients.release(&mut self.out, conn, &bytes),
             Receiver::Own => self.deliver_own(&bytes),
+            Receiver::Log => {
+                self.protocol.release_event();
+                self.out.emit(NodeEvent::Protocol(()));
+            }
         }
         // The protocol may have waited for a client's backpressure to end.
         self.needs_flush = true;

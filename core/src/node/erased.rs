@@ -4,12 +4,12 @@ use super::tracked::Tracked;
 use crate::clients::{Clients, SlotRequest};
 use crate::config::Limits;
 use crate::event::CloseReason;
+use crate::events::Events;
 use crate::mesh::Mesh;
 use crate::outputs::Outputs;
 use crate::protocol::{ClientCall, Context, Protocol, Receipt};
 use crate::run::Run;
 use crate::volumes::Volumes;
-use alloc::collections::VecDeque;
 use alloc::string::String;
 use chatroom_machine::{ApiMisuse, Conn, Instant, Rights, Role, VolumeId};
 
@@ -58,7 +58,7 @@ pub(super) struct Layers<'action> {
 }
 
 impl<'action> Layers<'action> {
-    const fn context<E>(self, events: &'action mut VecDeque<E>) -> Context<'action, E> {
+    const fn context<E>(self, events: &'action mut Events<E>) -> Context<'action, E> {
         Context {
             out: self.out,
             events,
@@ -108,21 +108,20 @@ pub(super) enum Unhandled {
 #[derive(Clone, Debug, Hash)]
 pub(super) struct Typed<P: Protocol> {
     pub(super) state: Tracked<P>,
-    /// One event for each placeholder in [`Outputs::actions`], in the same order.
-    events: VecDeque<P::Event>,
+    events: Events<P::Event>,
 }
 
 impl<P: Protocol> Typed<P> {
     pub(super) const fn new(state: P) -> Self {
         Self {
             state: Tracked::new(state),
-            events: VecDeque::new(),
+            events: Events::new(),
         }
     }
 
     /// Takes the event for the placeholder that was just polled.
     pub(super) fn next_event(&mut self) -> P::Event {
-        let event = self.events.pop_front();
+        let event = self.events.ready.pop_front();
         event.expect("each placeholder is queued with its event")
     }
 
@@ -151,6 +150,9 @@ pub(super) trait AnyProtocol {
 
     /// Returns whether `input` is a valid request that only reads.
     fn is_query(&self, limits: &Limits, input: Input<'_>) -> bool;
+
+    /// Moves the oldest held event behind those that are ready.
+    fn release_event(&mut self);
 
     fn recovered(&mut self, volume: VolumeId, number: u64, record: &[u8]);
     fn refusal(&self) -> Option<&str>;
@@ -238,6 +240,10 @@ impl<P: Protocol> AnyProtocol for Typed<P> {
 
     fn is_query(&self, limits: &Limits, input: Input<'_>) -> bool {
         Self::parse(limits, input).is_ok_and(|command| P::needed_role(&command) == Role::Read)
+    }
+
+    fn release_event(&mut self) {
+        self.events.ready.extend(self.events.held.pop_front());
     }
 
     fn recovered(&mut self, volume: VolumeId, number: u64, record: &[u8]) {

@@ -57,7 +57,10 @@ proptest! {
             };
             match kind {
                 0 => server.input(client, &hold("own", None, format!("0: {step}"))),
-                1 => server.input(client, &hold("send", Some(link), format!("say 0 {step}\n"))),
+                1 => {
+                    let word = ["send", "all"][which];
+                    server.input(client, &hold(word, Some(link), format!("say 0 {step}\n")));
+                }
                 2 => server.input(client, &hold("reply", Some(client), format!("{step}\n"))),
                 3 | 4 => {
                     server.input(client, &format!("store {which}\n"));

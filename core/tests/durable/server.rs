@@ -60,6 +60,7 @@ impl<const FAIL_STOP: bool, const BYTES: bool> Protocol for Puppet<FAIL_STOP, BY
             "aside" => _ = cx.store_aside(volume(), Arc::new(b"record".to_vec())),
             "own" => cx.send_when_durable(0, body.as_bytes()),
             "send" => cx.send_when_durable(1, body.as_bytes()),
+            "all" => cx.broadcast_when_durable(body.as_bytes()),
             "reply" => cx.reply_when_durable(client, format!("{text}\n").as_bytes()),
             "now" => cx.reply(client, format!("{text}\n").as_bytes()),
             "finally" => self.last_client = Some(client),

@@ -8,7 +8,8 @@ mod scenarios;
 #[cfg(test)]
 mod tests;
 
-use super::Role;
+use super::log::Log;
+use super::{Raft, Role};
 use bugs::{Breakable, Bug};
 use chatroom_cli::simulation::{Choice, Cluster, Simulation};
 use safety::Safety;
@@ -29,6 +30,7 @@ pub(super) fn simulation(flags: Flags) -> Simulation<Breakable> {
         .configure(move |config| config.protocol.1 = flags.broken)
         .unreliable_messages()
         .early_faults(true)
+        .describe_states(|server| describe(&server.raft))
         .observer(|_| Safety::default())
         .linearizable(model::checker())
         .eventually("progress", progress);
@@ -45,6 +47,20 @@ fn is_deposed(cluster: &Cluster<'_, Breakable>) -> bool {
     let leaders = || servers().filter(|raft| matches!(raft.role, Role::Leader(_)));
     let latest = leaders().map(|raft| raft.log.term).max();
     leaders().any(|raft| Some(raft.log.term) < latest && raft.commit < raft.log.entries.len())
+}
+
+fn describe(raft: &Raft) -> String {
+    let role = match raft.role {
+        Role::Follower { .. } => "follower",
+        Role::Candidate { .. } => "candidate",
+        Role::Leader(_) => "leader",
+    };
+    let Log { term, entries, .. } = &raft.log;
+    format!(
+        "{role} in term {term}, {} of {} entries committed",
+        raft.commit,
+        entries.len()
+    )
 }
 
 fn request(id: u64, choice: Choice) -> String {

@@ -15,7 +15,8 @@ impl<M: Machine> Machine for Checked<M> {
     type Event = M::Event;
 
     forward!(self, self.machine => volumes, refusal, pending, unsaved, poll_timeout, suspects,
-        input_room, client_listener, urgent_input, check_invariants, handle_free_space, take_abandoned);
+        input_room, client_listener, urgent_input, check_invariants,
+        handle_free_space, take_abandoned, take_dropped);
 
     fn handle_start(&mut self, now: Instant) {
         let before = self.before(now);

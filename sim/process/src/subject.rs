@@ -36,6 +36,10 @@ impl<W: World, const INJECTED_BUG: u8> World for Processes<W, INJECTED_BUG> {
         self.0.describe(message)
     }
 
+    fn describe_settings(&self) -> Option<String> {
+        self.0.describe_settings()
+    }
+
     fn finished(&self, process: &mut Self::Machine) -> Option<Conn> {
         process.take_end()
     }

@@ -20,6 +20,7 @@ mod checker;
 mod cluster;
 mod conflicts;
 mod liveness;
+mod settings;
 mod simulation;
 mod testing;
 #[cfg(test)]

@@ -3,9 +3,9 @@
 use crate::checker::{Check, Checker, EventCheck, Observed};
 use crate::cluster::Cluster;
 use crate::conflicts::Classify;
-use crate::{advice, workload};
+use crate::{advice, settings, workload};
 use chatroom_core::{Config, Node, Protocol};
-use chatroom_machine::Duration;
+use chatroom_machine::{Duration, VolumeId};
 use chatroom_sim::engine::{Spawn, World, is_own_property};
 use chatroom_sim::generate::Profile;
 use chatroom_sim::linearizability::{Linearizability, Model};
@@ -13,6 +13,7 @@ use chatroom_sim::names::Host;
 use chatroom_sim::observer::Observer;
 use chatroom_sim::plan::{Change, MAX_HOSTS, Plan, PlanError, fault};
 use chatroom_sim::random::Choice;
+use chatroom_sim::shrink::Budget;
 use chatroom_sim::sometimes::Sometimes;
 use chatroom_sim::subject::Subject;
 use std::fmt;
@@ -24,6 +25,8 @@ const RECOVERY_TIME: Duration = Duration::from_millis(4_000);
 
 pub(crate) type Request = Arc<dyn Fn(u64, Choice) -> String + Send + Sync>;
 type Describe = Arc<dyn Fn(&[u8]) -> Option<String> + Send + Sync>;
+type DescribeRecord = Arc<dyn Fn(VolumeId, &[u8]) -> Option<String> + Send + Sync>;
+type DescribeState<P> = Arc<dyn Fn(&P) -> String + Send + Sync>;
 type Configure<O> = Arc<dyn Fn(&mut Config<O>, Choice) + Send + Sync>;
 pub(crate) type Assertion<P> = (&'static str, Arc<dyn Fn(&Cluster<'_, P>) + Send + Sync>);
 pub(crate) type Situation<P> = (
@@ -78,6 +81,10 @@ pub struct Simulation<P: Protocol> {
     pub(crate) request: Request,
     settings: Vec<Configure<P::Options>>,
     describe: Option<Describe>,
+    describe_record: Option<DescribeRecord>,
+    describe_state: Option<DescribeState<P>>,
+    /// The limit on shrinking in the test methods.
+    pub(crate) budget: Budget,
     pub(crate) servers: Option<u16>,
     pub(crate) recovery_time: Duration,
     pub(crate) faults: FaultModel,
@@ -113,6 +120,9 @@ impl<P: Protocol + 'static> Simulation<P> {
             request: Arc::new(move |id, choice| request(id, choice).to_string()),
             settings: Vec::new(),
             describe: None,
+            describe_record: None,
+            describe_state: None,
+            budget: Budget::default(),
             servers: None,
             recovery_time: RECOVERY_TIME,
             faults: FaultModel::default(),
@@ -141,7 +151,7 @@ impl<P: Protocol + 'static> Simulation<P> {
     /// Like [`configure`](Self::configure), but with a [`Choice`] that differs between runs, and is
     /// the same for all servers and restarts of one run. Draw small limits from it, such as a batch
     /// size or a snapshot interval, so that rare paths become common. Give each draw a name, as in
-    /// `choice.on("batch").between(1, 8)`.
+    /// `choice.on("batch").between(1, 8)`. A report shows the settings of its run.
     pub fn vary(
         mut self,
         vary: impl Fn(&mut Config<P::Options>, Choice) + Send + Sync + 'static,
@@ -196,6 +206,38 @@ impl<P: Protocol + 'static> Simulation<P> {
     ) -> Self {
         let describe = move |bytes: &[u8]| decode(bytes).map(|message| format!("{message:?}"));
         self.describe = Some(Arc::new(describe));
+        self
+    }
+
+    /// Sets how to decode a [stored](chatroom_core::Context::store) record, as
+    /// [`describe`](Self::describe) does for messages. Reports then show which records a crash has lost.
+    pub fn describe_records<R: fmt::Debug>(
+        mut self,
+        decode: impl Fn(VolumeId, &[u8]) -> Option<R> + Send + Sync + 'static,
+    ) -> Self {
+        let describe =
+            move |volume, bytes: &[u8]| decode(volume, bytes).map(|record| format!("{record:?}"));
+        self.describe_record = Some(Arc::new(describe));
+        self
+    }
+
+    /// Sets how to describe a server's state in one line. The picture of a failure then shows the
+    /// states of all servers at the selected event.
+    pub fn describe_states(
+        mut self,
+        describe: impl Fn(&P) -> String + Send + Sync + 'static,
+    ) -> Self {
+        self.describe_state = Some(Arc::new(describe));
+        self
+    }
+
+    /// Lets [`assert_passes`](Self::assert_passes) shrink a failure with up to this many runs. By
+    /// default it stops after a fixed amount of simulated work, which takes most protocols seconds.
+    pub fn shrink_runs(mut self, runs: u64) -> Self {
+        self.budget = Budget {
+            runs,
+            time: std::time::Duration::MAX,
+        };
         self
     }
 
@@ -318,12 +360,7 @@ impl<P: Protocol + 'static> Simulation<P> {
     /// Prints warnings about common mistakes in the protocol.
     #[doc(hidden)]
     pub fn warn_of_mistakes(&self) {
-        advice::warn_of_mistakes::<P>(&self.config(&Spawn {
-            host: Host(0),
-            incarnation: 0,
-            hosts: self.servers.unwrap_or(3),
-            seed: 0,
-        }));
+        advice::warn_of_mistakes::<P>(&self.first_config(self.seed));
     }
 
     pub(crate) fn has_early_faults(&self) -> bool {
@@ -335,7 +372,18 @@ impl<P: Protocol + 'static> Simulation<P> {
         self.reads_plans || self.names.contains(&property) || is_own_property(property)
     }
 
-    fn config(&self, args: &Spawn) -> Config<P::Options> {
+    /// Returns the configuration with which server 0 first starts in the run of a seed.
+    fn first_config(&self, seed: u64) -> Config<P::Options> {
+        let args = Spawn {
+            host: Host(0),
+            incarnation: 0,
+            hosts: self.servers.unwrap_or(3),
+            seed: 0,
+        };
+        self.config(seed, &args)
+    }
+
+    fn config(&self, seed: u64, args: &Spawn) -> Config<P::Options> {
         let mut config = Config {
             seed: args.seed,
             incarnation: u64::from(args.incarnation) + 1,
@@ -343,7 +391,7 @@ impl<P: Protocol + 'static> Simulation<P> {
             ..Config::new(args.host.0.into(), args.hosts.into())
         };
         for configure in &self.settings {
-            configure(&mut config, Choice::seed(self.seed).on("settings"));
+            configure(&mut config, Choice::seed(seed).on("settings"));
         }
         config
     }
@@ -353,12 +401,26 @@ impl<P: Protocol + 'static> World for Simulation<P> {
     type Machine = Node<P>;
 
     fn spawn(&self, args: &Spawn) -> Node<P> {
-        Node::new(self.config(args))
+        Node::new(self.config(self.seed, args))
             .unwrap_or_else(|error| panic!("the configuration is invalid: {error}"))
     }
 
     fn describe(&self, message: &[u8]) -> Option<String> {
         self.describe.as_ref()?(message)
+    }
+
+    fn describe_record(&self, volume: VolumeId, record: &[u8]) -> Option<String> {
+        // The core has a volume of its own after those of the protocol.
+        P::VOLUMES.get(usize::from(volume.0))?;
+        self.describe_record.as_ref()?(volume, record)
+    }
+
+    fn describe_state(&self, node: &Node<P>) -> Option<String> {
+        Some(self.describe_state.as_ref()?(node.protocol()))
+    }
+
+    fn describe_settings(&self) -> Option<String> {
+        settings::drawn(self.seed, |seed| self.first_config(seed))
     }
 }
 
@@ -381,6 +443,7 @@ impl<P: Protocol + 'static> Subject for Simulation<P> {
                 self.faults.check_starts(plan)?;
                 let mut world = self.clone();
                 world.seed = plan.seed;
+                world.servers = Some(plan.hosts);
                 Ok((world, Checker::new(self, plan)))
             }
         }
@@ -410,6 +473,9 @@ impl<P: Protocol> Clone for Simulation<P> {
             request: Arc::clone(&self.request),
             settings: self.settings.clone(),
             describe: self.describe.clone(),
+            describe_record: self.describe_record.clone(),
+            describe_state: self.describe_state.clone(),
+            budget: self.budget,
             servers: self.servers,
             recovery_time: self.recovery_time,
             faults: self.faults,

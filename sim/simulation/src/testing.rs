@@ -19,6 +19,8 @@ use std::time::Duration;
 
 /// Where a test saves the plan of a failure, relative to the package's folder.
 const FAILURES: &str = "sim-failures";
+/// A replayed plan may itself be in that folder, and must not be overwritten.
+const REPLAYED: &str = "sim-failures/replayed";
 
 impl<P: Protocol + 'static> Simulation<P> {
     /// Runs one simulation for each seed, and asserts that none violates a property. Prints
@@ -35,8 +37,8 @@ impl<P: Protocol + 'static> Simulation<P> {
         self.warn_of_mistakes();
         let report = self.sweep(profile, seeds);
         if let Some((seed, violation)) = report.first {
-            let failure = Failure::of_violation(self, seed, profile, violation, "sim replay");
-            panic!("{failure}\n{}", save(self, failure.clone()));
+            let failure = Failure::within(self, (seed, profile), violation, self.budget, "");
+            panic!("{}", save(self, failure, FAILURES));
         }
         let activity = &report.sometimes.activity;
         warn_of_activity(activity.weakened, activity.refusing);
@@ -56,7 +58,7 @@ impl<P: Protocol + 'static> Simulation<P> {
     /// # Panics
     /// If `plan` is not a valid plan, if its run does not check the property that it was [saved
     /// for](Plan::saved_for), or if it violates a property. The panic message is then the report of
-    /// the violation.
+    /// the violation, and a diagram of the run is saved in `sim-failures/replayed`.
     #[track_caller]
     pub fn assert_plan_passes(&self, plan: &str) {
         let no_shrinking = Budget {
@@ -72,7 +74,7 @@ impl<P: Protocol + 'static> Simulation<P> {
             };
             Ok(Some(
                 match Failure::of_plan(self, &plan, no_shrinking, "")? {
-                    Some(failure) => failure.to_string(),
+                    Some(failure) => save(self, failure, REPLAYED),
                     None => format!("the plan violates {property}, but not in every run: {text}"),
                 },
             ))
@@ -108,20 +110,21 @@ impl<P: Protocol + 'static> Simulation<P> {
     }
 }
 
-/// Saves a failure's plan and its diagram, and returns the end of its report.
-fn save(subject: &dyn AnySubject, mut failure: Failure) -> String {
-    let saved = failure.save(Path::new(FAILURES));
+/// Saves a failure's plan and its diagram, and returns its report.
+fn save(subject: &dyn AnySubject, mut failure: Failure, folder: &str) -> String {
+    let saved = failure.save(Path::new(folder));
     let view = match saved.and_then(|()| failure.save_view(subject)) {
         Ok(view) => view,
-        Err(error) => return format!("cannot write to {FAILURES}: {error}\n{}", failure.plan),
+        Err(error) => {
+            return format!(
+                "{failure}\ncannot write to {folder}: {error}\n{}",
+                failure.plan
+            );
+        }
     };
-    let path = failure.path.unwrap_or_default();
-    let mut text = format!(
-        "plan: {}\nreplay it with `Simulation::assert_plan_passes` or `sim replay`",
-        path.display()
-    );
+    let mut text = format!("{failure}\nreplay it with `Simulation::assert_plan_passes`");
     if failure.is_unfinished {
-        text += ", and go on with `sim shrink PLAN --time 60s`";
+        text += ", or shrink it further with `Simulation::shrink_runs`";
     }
     if let Some(view) = view {
         text += &format!("\nview: {}", view.display());

@@ -1,4 +1,5 @@
 mod faults;
+mod reports;
 mod search;
 mod waivers;
 

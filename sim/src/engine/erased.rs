@@ -7,6 +7,7 @@ use crate::names::Host;
 use crate::observer::{Context, Event, Observer, Violation};
 use chatroom_machine::{
     Checked, Conn, Event as MachineEvent, Instant, Level, ListenerId, Machine, Mapped, RemoteId,
+    VolumeId,
 };
 use chatroom_storage::Disk;
 use std::any::Any;
@@ -77,6 +78,9 @@ pub(crate) trait AnyWorld {
     fn spawn_on(&self, args: &Spawn, disk: &mut dyn FnMut() -> SimDisk) -> AnyMachine;
     fn route(&self, from: Host, to: RemoteId) -> Option<(Host, ListenerId)>;
     fn describe(&self, message: &[u8]) -> Option<String>;
+    fn describe_record(&self, volume: VolumeId, record: &[u8]) -> Option<String>;
+    fn describe_state(&self, machine: &AnyMachine) -> Option<String>;
+    fn describe_settings(&self) -> Option<String>;
     fn may_refuse(&self, reason: &str) -> bool;
     fn finished(&self, machine: &mut AnyMachine) -> Option<Conn>;
     fn resets(&self, machine: &mut AnyMachine, conn: Conn) -> bool;
@@ -98,6 +102,18 @@ impl<W: World> AnyWorld for W {
 
     fn describe(&self, message: &[u8]) -> Option<String> {
         World::describe(self, message)
+    }
+
+    fn describe_record(&self, volume: VolumeId, record: &[u8]) -> Option<String> {
+        World::describe_record(self, volume, record)
+    }
+
+    fn describe_state(&self, machine: &AnyMachine) -> Option<String> {
+        World::describe_state(self, typed(machine)?)
+    }
+
+    fn describe_settings(&self) -> Option<String> {
+        World::describe_settings(self)
     }
 
     fn may_refuse(&self, reason: &str) -> bool {

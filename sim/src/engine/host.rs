@@ -10,7 +10,9 @@ use crate::net::link::State;
 use crate::observer::{Cause, Ending, Event};
 use crate::plan::CrashMode;
 use crate::random::Choice;
-use chatroom_machine::{Action, Checked, Checks, Conn, Halt, ListenerId, Machine, Timeout};
+use chatroom_machine::{
+    Action, Checked, Checks, Conn, Halt, Instant, ListenerId, Machine, Timeout,
+};
 use std::collections::VecDeque;
 
 /// How many actions of a machine that has panicked are looked at.
@@ -22,6 +24,16 @@ pub(super) struct Slot {
     pub(super) conn: Conn,
     pub(super) link: usize,
     pub(super) side: usize,
+}
+
+/// A message that a machine has dropped for lack of a link.
+pub(crate) struct Dropped {
+    /// How many events the observer had seen.
+    pub(crate) steps: u64,
+    pub(crate) at: Instant,
+    pub(crate) from: Host,
+    pub(crate) to: Host,
+    pub(crate) bytes: Vec<u8>,
 }
 
 /// A listener of a host.
@@ -137,7 +149,7 @@ impl Run<'_> {
         &mut self,
         host: usize,
         what: &'static str,
-    ) -> Option<(&mut Checked<AnyMachine>, chatroom_machine::Instant)> {
+    ) -> Option<(&mut Checked<AnyMachine>, Instant)> {
         self.last_call = (u16::try_from(host).unwrap_or(u16::MAX), what);
         let local = self.hosts[host].clock.local(self.now);
         Some((self.machines[host].as_mut()?, local))
@@ -195,6 +207,7 @@ impl Run<'_> {
         let world = self.world;
         let machine = world.spawn_on(&args, &mut || self.host_disk(host));
         self.machines[host] = Some(Checked::new(machine, Checks::quick()));
+        self.collect_dropped(host);
         self.recover(host)?;
         if let Some((machine, now)) = self.call(host, "handle_start") {
             machine.handle_start(now);
@@ -300,6 +313,25 @@ impl Run<'_> {
         Ok(())
     }
 
+    fn collect_dropped(&mut self, host: usize) {
+        let Some(machine) = self.machines[host].as_mut().filter(|_| self.is_detailed) else {
+            return;
+        };
+        for (remote, bytes) in machine.take_dropped() {
+            let from = self.who(host).host;
+            let steps = self.reporter.steps;
+            let at = Instant::from_micros(self.now);
+            let route = self.world.route(from, remote);
+            self.dropped.extend(route.map(|(to, _)| Dropped {
+                steps,
+                at,
+                from,
+                to,
+                bytes,
+            }));
+        }
+    }
+
     /// Performs the machine's actions until there are none left, then updates its timer.
     pub(super) fn drain(&mut self, host: usize) -> Flow {
         loop {
@@ -368,6 +400,7 @@ impl Run<'_> {
                 }
             }
         }
+        self.collect_dropped(host);
         while let Some(machine) = self.machines[host].as_mut()
             && let Some(conn) = self.world.finished(machine.unchecked())
         {

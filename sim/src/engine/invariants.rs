@@ -7,7 +7,7 @@ use chatroom_machine::{Instant, Machine};
 
 /// The name of the call. A panic in it violates `invariant` instead of `panic`.
 pub(super) const CALL: &str = "check_invariants";
-pub(super) const PROPERTY: &str = "invariant";
+pub(crate) const PROPERTY: &str = "invariant";
 pub(super) const TURNED_OFF: Cause = Cause::new("the note invariant-interval is 0");
 
 impl Run<'_> {

@@ -32,7 +32,7 @@ use crate::random::Choice;
 use crate::sometimes::Sometimes;
 use crate::sweep::watch::Pulse;
 use chatroom_machine::Instant;
-use chatroom_machine::{Checked, Conn, ListenerId, Machine, RemoteId, Rule};
+use chatroom_machine::{Checked, Conn, ListenerId, Machine, RemoteId, Rule, VolumeId};
 use chatroom_storage::Disk;
 use erased::{AnyMachine, AnyObserver, AnyWorld, Shared};
 use flood::{FLOOD, FloodDetector};
@@ -49,6 +49,8 @@ use std::rc::Rc;
 use tally::FaultTally;
 
 pub use contract::violation;
+pub(crate) use host::Dropped;
+pub(crate) use invariants::PROPERTY as INVARIANT;
 
 /// The system under simulation: how to create a machine, and which host a machine reaches when it
 /// dials.
@@ -82,6 +84,24 @@ pub trait World {
     /// By default text is shown as it is, and a binary message as its size and a short hex dump.
     fn describe(&self, message: &[u8]) -> Option<String> {
         let _ = message;
+        None
+    }
+
+    /// Describes a record of a volume in one line, for reports of records that a crash has lost. By
+    /// default text is shown as it is, and a binary record as its size.
+    fn describe_record(&self, volume: VolumeId, record: &[u8]) -> Option<String> {
+        let _ = (volume, record);
+        None
+    }
+
+    /// Describes the state of a machine in one line. The picture of a run shows it for each event.
+    fn describe_state(&self, machine: &Self::Machine) -> Option<String> {
+        let _ = machine;
+        None
+    }
+
+    /// Describes the settings that the world has drawn for this run, which its report then shows.
+    fn describe_settings(&self) -> Option<String> {
         None
     }
 
@@ -243,10 +263,16 @@ impl<'a, O: 'a> Engine<'a, O> {
         self
     }
 
-    /// Lets the observer also see the events that a machine has emitted in the call that panics.
-    pub(crate) fn with_last_events(mut self) -> Self {
-        self.run.reports_last_events = true;
+    /// Lets the observer also see the events that a machine has emitted in the call that panics, and
+    /// keeps the [dropped](Self::take_dropped) messages.
+    pub(crate) fn in_detail(mut self) -> Self {
+        self.run.is_detailed = true;
         self
+    }
+
+    /// Returns the messages that machines have dropped for lack of a link.
+    pub(crate) fn take_dropped(&mut self) -> Vec<Dropped> {
+        std::mem::take(&mut self.run.dropped)
     }
 
     /// Runs to the end of the plan or to the first violation. Where panics unwind, a panic of a
@@ -400,7 +426,9 @@ struct Run<'a> {
     /// The host whose machine was called last, and the call, to which a panic is attributed.
     last_call: (u16, &'static str),
     prints_backtrace: bool,
-    reports_last_events: bool,
+    /// See [`Engine::in_detail`].
+    is_detailed: bool,
+    dropped: Vec<Dropped>,
     pulse: Pulse,
     flood: Option<FloodDetector>,
     /// The number of inputs between two checks of a host's invariants; `None` for no checks.
@@ -448,7 +476,8 @@ impl<'a> Run<'a> {
             events: 0,
             last_call: (0, "handle_start"),
             prints_backtrace: true,
-            reports_last_events: false,
+            is_detailed: false,
+            dropped: Vec::new(),
             pulse: Pulse::of_this_thread(),
             flood: None,
             invariant_interval: NonZeroU64::new(plan.invariant_interval()),
@@ -521,7 +550,7 @@ impl<'a> Run<'a> {
                     events: self.reporter.steps.checked_sub(1).into_iter().collect(),
                 });
                 self.over = true;
-                if self.reports_last_events {
+                if self.is_detailed {
                     // The machine may be broken, and panic again.
                     let _ = panics::catch(|| self.report_last_events(host.into()));
                 }

@@ -6,10 +6,35 @@ use std::iter::successors;
 /// How many records are followed: enough for two round trips with a write at each end.
 const DEPTH: usize = 14;
 
+/// How far back other answers to the same broadcast are sought, in records.
+const ROUND: usize = 2_000;
+
 /// Returns the indices of the records that led to the one at `index`, the latest first. The chain
 /// ends at a client's request, a change of the plan or a timer.
-pub(super) fn causes(records: &[Record], index: usize) -> impl Iterator<Item = usize> {
+pub(crate) fn causes(records: &[Record], index: usize) -> impl Iterator<Item = usize> {
     successors(cause(records, index), |index| cause(records, *index)).take(DEPTH)
+}
+
+/// Returns the reads that answered the same broadcast as the one at `index`, and preceded it. The last
+/// vote alone does not show how large a quorum was.
+pub(super) fn earlier_answers(records: &[Record], index: usize) -> Vec<usize> {
+    let lane = records[index].lane;
+    let is_answer = |at: &usize| {
+        let record = &records[*at];
+        (record.lane, record.kind) == (lane, "received")
+            && matches!(record.peer, Some(Lane::Host(_)))
+    };
+    let question = |answer| causes(records, answer).find(|at| records[*at].lane == lane);
+    let Some(asked) = question(index).filter(|_| is_answer(&index)) else {
+        return Vec::new();
+    };
+    let is_sibling =
+        |at: &usize| question(*at).is_some_and(|other| records[other].at == records[asked].at);
+    let since = asked.max(index.saturating_sub(ROUND));
+    (since..index)
+        .filter(is_answer)
+        .filter(is_sibling)
+        .collect()
 }
 
 fn cause(records: &[Record], index: usize) -> Option<usize> {

@@ -14,7 +14,7 @@ struct Stream<'a> {
 
 /// Returns the messages that each record completes, by its index. Between servers, it leaves out
 /// heartbeats and handshakes.
-pub(super) fn messages(recorder: &Recorder) -> BTreeMap<usize, Vec<String>> {
+pub(crate) fn messages(recorder: &Recorder) -> BTreeMap<usize, Vec<String>> {
     let mut messages = recorder.messages.clone().unwrap_or_default();
     let mut add = |index: usize, bytes: &[u8]| {
         let text = shown(bytes.trim_ascii_end());

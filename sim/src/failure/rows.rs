@@ -1,10 +1,10 @@
 //! Decides which records of a run belong on a report's timeline, and describes them.
 
-use super::causes::{causes, position};
+use super::causes::{causes, earlier_answers, position};
 use super::messages::{is_fragment, messages};
 use crate::observer::Violation;
 use crate::plan::Change;
-use crate::trace::{Lane, Record, Recorder};
+use crate::trace::{Fate, Lane, Loss, Record, Recorder};
 use crate::wire::is_binary;
 use chatroom_machine::{Duration, Instant, Level};
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,6 +20,8 @@ pub(super) enum Class {
     Client,
     /// A message or disk write that led to a marked event, or a write that was interrupted.
     Cause,
+    /// A message that never arrived.
+    Loss,
     /// An event that a server would log.
     Notable,
     Routine,
@@ -31,6 +33,31 @@ pub(super) struct Row {
     pub(super) class: Class,
     pub(super) actor: String,
     pub(super) text: String,
+    /// The indices of the records that it shows.
+    pub(super) records: Vec<usize>,
+    /// Whether it is about something that the violation names.
+    pub(super) is_named: bool,
+}
+
+impl Row {
+    fn new(at: Instant, class: Class, actor: impl ToString, text: String) -> Self {
+        Self {
+            at,
+            class,
+            actor: actor.to_string(),
+            text,
+            records: Vec::new(),
+            is_named: false,
+        }
+    }
+
+    fn of(records: &[Record], index: usize, class: Class, text: String) -> Self {
+        let record = &records[index];
+        Self {
+            records: vec![index],
+            ..Self::new(record.at, class, actor(record), text)
+        }
+    }
 }
 
 /// Returns the rows of a run in chronological order.
@@ -42,6 +69,11 @@ pub(super) fn rows(recorder: &Recorder, violation: &Violation) -> Vec<Row> {
     let marked: BTreeSet<_> = steps.filter_map(|step| position(records, *step)).collect();
     let messages = messages(recorder);
     let mut all_causes: BTreeSet<_> = marked.iter().flat_map(|at| causes(records, *at)).collect();
+    let answers: Vec<_> = all_causes
+        .iter()
+        .flat_map(|at| earlier_answers(records, *at))
+        .collect();
+    all_causes.extend(answers);
     if marked.last().is_some_and(|at| records[*at].kind == "over") {
         all_causes.extend(last_exchange(records, &messages));
     }
@@ -60,7 +92,10 @@ pub(super) fn rows(recorder: &Recorder, violation: &Violation) -> Vec<Row> {
         suspicious: BTreeSet::new(),
         has_faults: false,
     };
-    let mut rows = Vec::new();
+    let settings = recorder.settings.iter().map(|text| format!("draws {text}"));
+    let settings = settings.map(|text| Row::new(Instant::ZERO, Class::Client, "seed", text));
+    let mut rows: Vec<_> = settings.collect();
+    let mut losses = &recorder.losses[..];
     for (index, record) in records.iter().enumerate() {
         let mut class = reader.classify(index);
         // All that the guilty handler has done belongs to the violation.
@@ -75,48 +110,63 @@ pub(super) fn rows(recorder: &Recorder, violation: &Violation) -> Vec<Row> {
             };
         }
         if let Some(class) = marked.contains(&index).then_some(Class::Marked).or(class) {
-            rows.push(Row {
-                at: record.at,
-                class,
-                actor: actor(record),
-                text: reader.describe(index),
-            });
+            rows.push(Row::of(records, index, class, reader.describe(index)));
         }
+        let own;
+        (own, losses) = losses.split_at(losses.partition_point(|loss| loss.record <= index));
+        rows.extend(
+            own.iter()
+                .filter(|_| !is_narrated)
+                .filter_map(|loss| loss_row(records, loss)),
+        );
         // The change that kills a host comes just before its end.
         let unsynced = index
             .checked_sub(1)
             .and_then(|change| recorder.unsynced.get(&change));
-        rows.extend(unsynced.into_iter().flatten().map(|text| Row {
-            at: record.at,
-            class: Class::Cause,
-            actor: actor(record),
-            text: format!("dies before it has synced {text}"),
-        }));
+        for text in unsynced.into_iter().flatten() {
+            let text = format!("dies before it has synced {text}");
+            rows.push(Row::of(records, index, Class::Cause, text));
+        }
     }
-    rows.extend(recorder.narration.iter().map(|(at, actor, text)| Row {
-        at: *at,
-        class: if *actor == Lane::Plan.to_string() {
+    for (at, actor, text) in &recorder.narration {
+        let is_fault = *actor == Lane::Plan.to_string();
+        let class = if is_fault {
             Class::Fault
         } else {
             Class::Client
-        },
-        actor: actor.clone(),
-        text: text.clone(),
-    }));
+        };
+        rows.push(Row::new(*at, class, actor, text.clone()));
+    }
     rows.sort_by_key(|row| row.at);
     if marked.is_empty() {
         let times = records
             .last()
             .map(|record| record.at)
             .max(rows.last().map(|row| row.at));
-        rows.push(Row {
-            at: times.unwrap_or(Instant::ZERO),
-            class: Class::Marked,
-            actor: "checker".to_owned(),
-            text: "finds the violation".to_owned(),
-        });
+        let text = "finds the violation".to_owned();
+        rows.push(Row::new(
+            times.unwrap_or(Instant::ZERO),
+            Class::Marked,
+            "checker",
+            text,
+        ));
     }
     rows
+}
+
+/// Returns `None` for a message that was sent just before the end of the run.
+fn loss_row(records: &[Record], loss: &Loss) -> Option<Row> {
+    let fate = match loss.fate {
+        Fate::Lost => "lost",
+        Fate::Dropped => "dropped for lack of a link",
+        Fate::Pending if records.last()?.at.since(loss.at) > LATE => "never arrives",
+        Fate::Pending => return None,
+    };
+    let text = format!("to {}, {fate}: {}", loss.to, loss.text);
+    Some(Row {
+        at: loss.at,
+        ..Row::of(records, loss.record, Class::Loss, text)
+    })
 }
 
 /// Returns the last message that each server got from each peer. If a run ends without progress,
@@ -173,10 +223,6 @@ impl Reader<'_> {
                 let is_from_server = matches!(record.peer, Some(Lane::Host(_)));
                 (Class::Cause, is_cause && has_message && is_from_server)
             }
-            (_, "sent") => (
-                Class::Cause,
-                has_message && self.recorder.lost.contains(&index),
-            ),
             (_, "storing") => {
                 let mut marked = self.marked.iter().map(|at| &self.recorder.records[*at]);
                 let is_beside_mark = marked.any(|mark| {
@@ -276,9 +322,6 @@ impl Reader<'_> {
             (Lane::Client(_), "finished" | "broken") => "loses its connection".to_owned(),
             (_, "received") if self.fragments.contains(&index) => {
                 format!("from {peer}, a read that splits a line: {}", record.text)
-            }
-            (_, "sent") if self.recorder.lost.contains(&index) => {
-                format!("to {peer}, lost: {text}")
             }
             (_, "sent") => format!("to {peer}: {text}"),
             (_, "received") => {

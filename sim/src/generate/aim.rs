@@ -178,12 +178,12 @@ fn kind_of(line: &[u8], is_message: bool) -> Option<u64> {
         .filter(|word| word.iter().filter(|byte| byte.is_ascii_digit()).count() <= 1)
         .filter_map(|word| str::from_utf8(word).ok());
     let first = words.next()?;
-    let routine: &[&str] = if is_message {
-        &wire::UPKEEP
+    let is_routine = if is_message {
+        wire::is_upkeep(line)
     } else {
-        &LINK_EVENTS
+        LINK_EVENTS.contains(&first)
     };
-    if routine.contains(&first) {
+    if is_routine {
         return None;
     }
     let second = words.next().filter(|_| is_message).unwrap_or_default();

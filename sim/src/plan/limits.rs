@@ -25,7 +25,7 @@ pub(crate) const FLOOD_LIMIT_NOTE: &str = "flood-limit";
 /// Simulating this much work takes a few seconds in a debug build.
 const DEFAULT_FLOOD_LIMIT: u64 = 250_000;
 /// The key of the note that sets [`Plan::invariant_interval`].
-const INVARIANT_INTERVAL_NOTE: &str = "invariant-interval";
+pub(crate) const INVARIANT_INTERVAL_NOTE: &str = "invariant-interval";
 /// A check scans a server's state, so it costs more than handling an input. The interval is prime so
 /// that it does not fall into step with periodic traffic.
 const DEFAULT_INVARIANT_INTERVAL: u64 = 17;

@@ -9,7 +9,9 @@ mod message;
 mod text;
 
 pub use disk::{DiskFamilies, DiskFault, add_disk_faults, add_old_disk};
-pub(crate) use limits::{FLOOD_LIMIT_NOTE, MOST_DOWN_NOTE, SAVED_FOR_NOTE, SPLIT_BATCHES_NOTE};
+pub(crate) use limits::{
+    FLOOD_LIMIT_NOTE, INVARIANT_INTERVAL_NOTE, MOST_DOWN_NOTE, SAVED_FOR_NOTE, SPLIT_BATCHES_NOTE,
+};
 pub use limits::{
     MAX_DRIFT, MAX_EVENTS, MAX_HOSTS, MAX_MOMENT, MAX_NOTE, MAX_NOTES, MAX_SAY, MAX_TEXT,
     PlanError, fault,

@@ -2,6 +2,7 @@
 
 use crate::framing::Splitter;
 use crate::plan::{Change, Connects, DiskFault, Plan};
+use crate::random::Choice;
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::discriminant;
 use std::ops::Range;
@@ -107,6 +108,34 @@ impl Parts {
             gone.insert(*index);
         }
         remove_lines(plan, &gone);
+    }
+
+    /// Removes a third of the parts, all in a row.
+    pub(super) fn remove_third(&self, plan: &mut Plan, choice: Choice) {
+        let count = self.len().div_ceil(3);
+        let start = choice.between(0, (self.len() - count) as u64) as usize;
+        self.remove(start..start + count, plan);
+    }
+
+    /// Draws a word of some request, such as its key, and removes the requests that have it.
+    pub(super) fn remove_alike(mut self, plan: &mut Plan, choice: Choice) {
+        let words = |part: &[Piece]| -> Vec<&[u8]> {
+            match (&part[0].request, &plan.events[part[0].index].change) {
+                (Some(range), Change::Say(_, bytes)) => bytes[range.clone()]
+                    .trim_ascii()
+                    .split(u8::is_ascii_whitespace)
+                    .collect(),
+                _ => Vec::new(),
+            }
+        };
+        let example = choice.on("request").pick(&self.0).map(|part| words(part));
+        let word = choice
+            .on("word")
+            .pick(&example.unwrap_or_default())
+            .copied();
+        self.0
+            .retain(|part| word.is_some_and(|word| words(part).contains(&word)));
+        self.remove(0..self.len(), plan);
     }
 
     /// Replaces a round's repairs of links by a `heal` in place of the last one, if it has several.

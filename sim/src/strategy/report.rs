@@ -16,18 +16,19 @@ pub(super) fn save(subject: &impl Subject, plan: &mut Plan, runs: u64, folder: &
         runs: 0,
         ..Budget::default()
     };
-    // A test does not know the name of the program that has the `sim` commands.
-    let replay = format!("PROGRAM sim replay{}", subject.options());
-    let mut failure = match Failure::of_plan(&Failing(subject), plan, no_shrinking, &replay) {
+    let mut failure = match Failure::of_plan(&Failing(subject), plan, no_shrinking, "") {
         Ok(Some(failure)) => failure,
         Ok(None) => unreachable!("every run of this subject fails"),
         Err(error) => return format!("the plan cannot be run: {error}"),
     };
     failure.runs = runs;
-    let saved = failure.save(folder);
+    let saved = failure
+        .save(folder)
+        .and_then(|()| failure.save_view(subject));
     plan.clone_from(&failure.plan);
     match saved {
-        Ok(()) => failure.to_string(),
+        Ok(Some(view)) => format!("{failure}\nview: {}", view.display()),
+        Ok(None) => failure.to_string(),
         Err(error) => format!("{failure}\ncannot write {}: {error}", folder.display()),
     }
 }

@@ -10,7 +10,7 @@ use crate::observer::{Context, Event, Observer, Violation};
 use crate::plan::{Plan, PlanError};
 use crate::sometimes::Sometimes;
 use crate::trace::Record;
-use chatroom_machine::{Conn, ListenerId, RemoteId};
+use chatroom_machine::{Conn, ListenerId, RemoteId, VolumeId};
 use chatroom_storage::Disk;
 
 /// Returns a subject that behaves like `subject`. The result's world and checker have the same
@@ -82,6 +82,18 @@ impl World for ErasedWorld {
 
     fn describe(&self, message: &[u8]) -> Option<String> {
         self.0.describe(message)
+    }
+
+    fn describe_record(&self, volume: VolumeId, record: &[u8]) -> Option<String> {
+        self.0.describe_record(volume, record)
+    }
+
+    fn describe_state(&self, machine: &AnyMachine) -> Option<String> {
+        self.0.describe_state(machine)
+    }
+
+    fn describe_settings(&self) -> Option<String> {
+        self.0.describe_settings()
     }
 
     fn may_refuse(&self, reason: &str) -> bool {

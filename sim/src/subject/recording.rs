@@ -1,7 +1,8 @@
 //! Records a run for people to read, up to the end of the step in which a property is violated.
 
 use super::{AnySubject, Subject, prepare};
-use crate::engine::{Engine, World};
+use crate::engine::{Engine, World, panics};
+use crate::names::Host;
 use crate::observer::{Context, Event, Observer, Violation};
 use crate::plan::{Plan, PlanError};
 use crate::trace::Recorder;
@@ -28,6 +29,32 @@ impl<M: Machine, J: Observer<M>> Observer<M> for Patient<J> {
     }
 }
 
+/// Adds the world's own words to a recording.
+struct Reporter<'a, W> {
+    recorder: Recorder,
+    world: &'a W,
+    hosts: u16,
+}
+
+impl<W: World> Observer<W::Machine> for Reporter<'_, W> {
+    fn observe(
+        &mut self,
+        context: &Context<'_, W::Machine>,
+        event: &Event<'_, <W::Machine as Machine>::Event>,
+    ) -> Result<(), Violation> {
+        for host in (0..self.hosts).map(Host) {
+            // A state may be too broken to describe.
+            let describe = || self.world.describe_state(context.machine(host)?);
+            if let Ok(Some(state)) = panics::catch(describe) {
+                self.recorder.note_state(host, &state);
+            }
+        }
+        let describe = |volume, record: &[u8]| self.world.describe_record(volume, record);
+        self.recorder.add(context, event, &describe);
+        Ok(())
+    }
+}
+
 pub(super) fn record(
     subject: &impl Subject,
     plan: &Plan,
@@ -36,14 +63,23 @@ pub(super) fn record(
     let plan = completed.as_ref().unwrap_or(plan);
     let (world, checker) = prepare(subject, plan)?;
     let violation = None;
-    let observer = (Recorder::default(), Patient { checker, violation });
+    let reporter = Reporter {
+        recorder: Recorder::default(),
+        world: &world,
+        hosts: plan.hosts,
+    };
+    let observer = (reporter, Patient { checker, violation });
     let engine = Engine::new(&world, plan, observer);
-    let mut engine = engine.without_hash().with_last_events();
+    let mut engine = engine.without_hash().in_detail();
     engine.detect_floods();
     while engine.step() && engine.observer().1.violation.is_none() {}
     let panic = engine.violation().cloned();
-    let (mut recorder, patient) = engine.finish().observer;
-    recorder.name_messages(&|message| world.describe(message));
+    let dropped = engine.take_dropped();
+    let (Reporter { mut recorder, .. }, patient) = engine.finish().observer;
+    let describe = |message: &[u8]| world.describe(message);
+    recorder.name_messages(&describe);
+    recorder.add_dropped(dropped, &describe);
+    recorder.settings = world.describe_settings();
     // The events that follow a panic may violate another property.
     let is_first = |(step, _): &(u64, _)| {
         let last_step = panic.as_ref().map(|panic| panic.events.last());

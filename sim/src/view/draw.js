@@ -5,6 +5,8 @@ const paint = view.getContext("2d"), paintMap = map.getContext("2d");
 const HEADS = 26, LINE = 17, FONT = "system-ui, 'Segoe UI', Roboto, 'Helvetica Neue', Arial, 'Noto Sans', 'Noto Sans CJK SC', 'PingFang SC', 'Microsoft YaHei', 'Apple Color Emoji', 'Segoe UI Emoji', 'Noto Color Emoji', sans-serif";
 // The widths of the times at the left and of the overview at the right: smaller on a narrow screen.
 let GUTTER = 92, MAP = 58;
+// With more named arrows in view, their names would hide them.
+const MOST_NAMES = 150;
 // The column of a hidden lane.
 const HIDDEN = -1e6;
 let width = 0, height = 0, columns = [], wordsAt = 0, ink = {};
@@ -28,7 +30,7 @@ const readInk = () => {
   ink.hatch = paint.createPattern(cell, "repeat");
 };
 
-const position = (i) => (state.byTime ? (i >= count ? lastMoment() : at[i]) : rank[Math.min(i, count)] + .5);
+const position = (i) => (state.byTime ? (i >= count ? lastMoment() : at[i]) : rank[Math.min(i, count)] + (i < count && !isShown(i) ? 0 : .5));
 const lastMoment = () => (count ? at[count - 1] : 0);
 const extent = () => (state.byTime ? lastMoment() + 1 : shown.length);
 // The margin above the first event and below the last.
@@ -79,19 +81,19 @@ const layOut = () => {
 // under it, and can be scrolled into view.
 const leastWords = () => Math.min(420, Math.max(width * (width < 560 ? .56 : .4), 150));
 const stepOfLanes = () => {
-  const visible = Math.max(1, state.lanes.filter(Boolean).length);
+  const visible = Math.max(1, data.lanes.filter((_, lane) => isLaneShown(lane)).length);
   return Math.max(30, Math.min(104, (width - GUTTER - leastWords() - 30) / visible));
 };
 const showLane = (lane) => {
   const x = columns[lane];
-  if (x === undefined || !state.lanes[lane]) return;
+  if (x === undefined || !isLaneShown(lane)) return;
   if (x < GUTTER + 12) state.left -= GUTTER + 12 - x + stepOfLanes();
   else if (x > wordsAt - 24) state.left += x - wordsAt + 24 + stepOfLanes();
   else return;
   placeLanes();
 };
 const placeLanes = () => {
-  const visible = state.lanes.filter(Boolean).length;
+  const visible = data.lanes.filter((_, lane) => isLaneShown(lane)).length;
   const step = stepOfLanes();
   wordsAt = Math.min(GUTTER + visible * step + 30, width - leastWords());
   state.left = Math.max(0, Math.min(state.left, GUTTER + visible * step - (wordsAt - 14)));
@@ -108,8 +110,8 @@ const placeLanes = () => {
   columns = [];
   let x = GUTTER + step / 2 - state.left;
   data.lanes.forEach((lane, index) => {
-    columns.push(state.lanes[index] ? x : HIDDEN);
-    if (!state.lanes[index]) return;
+    columns.push(isLaneShown(index) ? x : HIDDEN);
+    if (!isLaneShown(index)) return;
     const kind = ["plan", "host", "client"][data.sorts[index]];
     if (x > GUTTER - step / 4 && x < wordsAt - 14) head(step < 58 ? short(lane) : lane, kind, x);
     x += step;
@@ -192,7 +194,38 @@ const drawLabels = (labels) => {
   }
 };
 
+// The operations of clients, from the request to the reply. One without a reply has an open end.
+const drawOperations = () => {
+  paint.strokeStyle = ink.edge;
+  paint.fillStyle = ink.life;
+  paint.lineWidth = 1;
+  for (let o = 0; o < data.operations.length; o += 2) {
+    const from = data.operations[o], until = data.operations[o + 1], x = columns[laneOf[from]];
+    if (x === HIDDEN || !isShown(from)) continue;
+    const top = Math.max(-20, yOf(from) - 6), bottom = Math.min(height + 20, until < 0 ? yOf(count) : yOf(until) + 6);
+    if (bottom < 0 || top > height) continue;
+    paint.setLineDash(until < 0 ? [2, 3] : []);
+    paint.beginPath();
+    paint.roundRect(x - 6, top, 12, bottom - top, 6);
+    if (until >= 0) paint.fill();
+    paint.stroke();
+  }
+  paint.setLineDash([]);
+};
+
+// Returns whether an arrow is drawn. The report's timeline has only one end of most messages.
+const hasArrow = (a) => {
+  const from = arrowFrom[a], to = arrowTo[a];
+  if (to < 0) return isShown(from);
+  return state.story && arrowKind[a] === BYTES ? isShown(from) || isShown(to) : isShown(from) && isShown(to);
+};
+
+// Returns the labels of the arrows.
 const drawArrows = (first, last) => {
+  const labels = [];
+  const label = (a, x, y, colour) => {
+    if (data.names[a] && y > 0 && y < height) labels.push([data.names[a], x, y, colour, y]);
+  };
   const start = lowerBound(arrowReach, first);
   const paths = new Map();
   const path = (style) => {
@@ -204,7 +237,7 @@ const drawArrows = (first, last) => {
   let drawn = 0;
   for (let a = start; a < arrowCount && arrowFrom[a] <= last; a++) {
     const from = arrowFrom[a], to = arrowTo[a];
-    if ((to >= 0 && to < first) || !isShown(from) || (to >= 0 && !isShown(to))) continue;
+    if (!hasArrow(a)) continue;
     const x1 = columns[laneOf[from]], x2 = columns[arrowLane[a]];
     if (x1 === HIDDEN || x2 === HIDDEN) continue;
     const y1 = yOf(from), dim = dims(from) && (to < 0 || dims(to)) ? "dim" : "";
@@ -214,6 +247,7 @@ const drawArrows = (first, last) => {
       const line = path((kind === LOST ? "lost" : "under-way") + dim);
       line.moveTo(x1, y1);
       line.lineTo(x1 + reach, y);
+      if (!dim) label(a, x1 + reach + 6, y + (reach > 0 ? 3 : 11), kind === LOST ? ink.lost : ink.sent);
       if (kind === LOST) {
         line.moveTo(x1 + reach - 3.5, y - 3.5);
         line.lineTo(x1 + reach + 3.5, y + 3.5);
@@ -228,6 +262,7 @@ const drawArrows = (first, last) => {
     if (seen[key] === pixels) continue;
     seen[key] = pixels;
     drawn++;
+    if (!dim) label(a, (x1 + x2) / 2 - 12, (y1 + y2) / 2 - 2, ink.sent);
     const picked = from === state.pick || to === state.pick;
     const style = picked ? "picked" : (kind === BYTES ? "sent" : "dial") + dim;
     const line = path(style);
@@ -261,6 +296,7 @@ const drawArrows = (first, last) => {
   }
   paint.setLineDash([]);
   paint.globalAlpha = 1;
+  return labels.length > MOST_NAMES ? [] : labels;
 };
 
 const drawDots = (begin, end) => {
@@ -420,7 +456,8 @@ const draw = () => {
   const labels = drawBands();
   drawPhases();
   if (end > begin) {
-    drawArrows(shown[begin], shown[end - 1]);
+    drawOperations();
+    labels.push(...drawArrows(shown[begin - 1] ?? 0, shown[end] ?? count));
     drawDots(begin, end);
   }
   drawLabels(labels);

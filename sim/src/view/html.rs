@@ -1,9 +1,12 @@
 //! Renders a run as one interactive HTML file, with its data, script and style inline.
 
 use super::Page;
-use super::diagram::{ArrowKind, BandKind, Diagram, index_of};
-use crate::trace::{Lane, write_json_string};
-use std::collections::BTreeMap;
+use super::diagram::{Arrow, ArrowKind, BandKind, Diagram, index_of};
+use super::names::Names;
+use super::operations::operations;
+use crate::failure::story;
+use crate::trace::{Fate, Lane, Recorder, write_json_string};
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{Display, Write};
 
 const STYLE: &str = include_str!("page.css");
@@ -73,10 +76,13 @@ impl<'a> Data<'a> {
             words: Vec::new(),
             known: BTreeMap::new(),
         };
-        let diagram = Diagram::new(page.plan, page.recorder);
+        let mut diagram = Diagram::new(page.plan, page.recorder);
         data.head(page, &diagram);
         data.records(page, &diagram);
+        data.names(page.recorder, &mut diagram);
         data.shapes(&diagram);
+        data.operations(page.recorder);
+        data.states(page.recorder, &diagram);
         data.violation(page);
         data.log(page);
         let words = std::mem::take(&mut data.words);
@@ -152,13 +158,22 @@ impl<'a> Data<'a> {
         });
         let moments = phases.iter().flatten();
         self.numbers("phases", moments.map(|moment| moment.as_micros()));
-        self.list("notes", page.notes, |data, (name, value)| {
-            data.text.push('[');
-            data.string(name);
-            data.text.push(',');
-            data.string(value);
-            data.text.push(']');
-        });
+        let settings = page
+            .recorder
+            .settings
+            .clone()
+            .map(|text| ("settings", text));
+        self.list(
+            "notes",
+            page.notes.iter().chain(&settings),
+            |data, (name, value)| {
+                data.text.push('[');
+                data.string(name);
+                data.text.push(',');
+                data.string(value);
+                data.text.push(']');
+            },
+        );
         self.list("lanes", &diagram.lanes, |data, lane| {
             data.string(&lane.to_string());
         });
@@ -212,6 +227,64 @@ impl<'a> Data<'a> {
         );
     }
 
+    /// Gives each lost message an arrow, and writes the names of the messages on all arrows.
+    fn names(&mut self, recorder: &Recorder, diagram: &mut Diagram) {
+        let nothing = BTreeMap::new();
+        let messages = recorder.messages.as_ref().unwrap_or(&nothing);
+        let mut lost = BTreeMap::<_, Vec<_>>::new();
+        for loss in recorder
+            .losses
+            .iter()
+            .filter(|loss| loss.fate != Fate::Pending)
+        {
+            let key = (loss.record, diagram.lane_index(loss.to));
+            lost.entry(key).or_default().push(&*loss.text);
+        }
+        let arrows = &mut diagram.arrows;
+        let mut missing: BTreeSet<_> = lost.keys().collect();
+        for arrow in arrows.iter_mut().filter(|arrow| arrow.to.is_none()) {
+            if missing.remove(&(arrow.from, arrow.lane)) {
+                arrow.kind = ArrowKind::Lost;
+            }
+        }
+        arrows.extend(missing.into_iter().map(|&(from, lane)| Arrow {
+            kind: ArrowKind::Lost,
+            from,
+            to: None,
+            lane,
+            bytes: (0, 0),
+        }));
+        arrows.sort_by_key(|arrow| (arrow.from, arrow.to));
+        let all = messages.values().flatten().map(String::as_str);
+        let names = Names::new(all.chain(lost.values().flatten().copied()));
+        self.list("names", &*arrows, |data, arrow| {
+            let written = messages.get(&arrow.from).into_iter().flatten();
+            let name = match (arrow.kind, lost.get(&(arrow.from, arrow.lane))) {
+                (ArrowKind::Lost, Some(texts)) => names.of(texts.iter().copied()),
+                _ => names.of(written.map(String::as_str)),
+            };
+            data.string(&name);
+        });
+    }
+
+    fn operations(&mut self, recorder: &Recorder) {
+        let operations = operations(recorder).into_iter();
+        let ends = operations.flat_map(|(request, reply)| [Some(request), reply]);
+        self.options("operations", ends.map(|end| end.map(|index| index as u64)));
+    }
+
+    fn states(&mut self, recorder: &Recorder, diagram: &Diagram) {
+        let states = recorder.states.iter().flat_map(|(host, states)| {
+            let lane = diagram.lane_index(Lane::Host(*host));
+            states.iter().map(move |(index, text)| (lane, index, text))
+        });
+        self.list("states", states, |data, (lane, index, text)| {
+            let _ = write!(data.text, "[{lane},{index},");
+            data.string(text);
+            data.text.push(']');
+        });
+    }
+
     fn shapes(&mut self, diagram: &Diagram) {
         self.list("arrows", &diagram.arrows, |data, arrow| {
             let kind = match arrow.kind {
@@ -261,6 +334,10 @@ impl<'a> Data<'a> {
         let records = &page.recorder.records;
         let events = violation.events.iter();
         self.numbers("events", events.filter_map(|step| index_of(records, *step)));
+        // A narrated run tells its story without records.
+        let is_narrated = !page.recorder.narration.is_empty();
+        let story = (!is_narrated).then(|| story(page.recorder, violation));
+        self.numbers("story", story.unwrap_or_default());
         self.text.push('}');
     }
 

@@ -3,6 +3,8 @@
 
 mod diagram;
 mod html;
+mod names;
+mod operations;
 mod svg;
 
 pub use diagram::{Arrow, ArrowKind, Band, BandKind, Diagram};

@@ -134,13 +134,20 @@ const describe = (i) => `${whoWord(i)} ${kindWord(i)} ${textWord(i)}`;
 const isCulprit = new Uint8Array(count);
 for (const i of culprits) isCulprit[i] = 1;
 
+// The events on the timeline of the report, on which the page opens.
+const story = data.violation?.story ?? [];
+const isInStory = new Uint8Array(count);
+for (const i of [...story, ...culprits]) isInStory[i] = 1;
+const lanesOfStory = new Set([...story, ...culprits].map((i) => laneOf[i]));
+const isLaneShown = (lane) => state.lanes[lane] && (!state.story || state.searching || data.sorts[lane] === 1 || lanesOfStory.has(lane));
+
 // Lanes without events are hidden by default.
 const busy = new Set();
 for (let i = 0; i < count; i++) if (groupOf[i] !== NOISE) busy.add(laneOf[i]);
 // The events shown: `shown` lists them, `rank` counts those before each event.
 const state = {
   groups: GROUPS.map((group) => !group.hidden), lanes: data.lanes.map((_, lane) => busy.has(lane)), words: "", only: false,
-  cone: false, pick: -1, hover: -1, byTime: false, top: 0, left: 0, scale: 18,
+  story: story.length > 0, cone: false, pick: -1, hover: -1, byTime: false, top: 0, left: 0, scale: 18,
 };
 let shown = new Int32Array(0), rank = new Int32Array(count + 1), matches = new Int32Array(0);
 const matching = new Uint8Array(count);
@@ -166,6 +173,8 @@ const refilter = () => {
   for (let i = 0; i < count; i++) {
     rank[i] = list.length;
     if (!state.groups[groupOf[i]] || !state.lanes[laneOf[i]]) continue;
+    // A search covers the whole run.
+    if (state.story && !isInStory[i] && !matching[i]) continue;
     if (state.only && searching && !matching[i]) continue;
     list.push(i);
     if (matching[i]) found.push(i);

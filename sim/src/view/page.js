@@ -37,6 +37,7 @@ const pick = (i) => {
 const announceHidden = (i) => {
   state.groups[groupOf[i]] = true;
   state.lanes[laneOf[i]] = true;
+  if (!isInStory[i]) state.story = false;
   if (state.only && state.searching && !matching[i]) state.only = false;
   showFilters();
   applyFilters();
@@ -134,6 +135,22 @@ const setCone = (on) => {
   $("cone").checked = on;
   redraw();
 };
+const setStory = (on) => {
+  state.story = on && story.length > 0;
+  showFilters();
+  applyFilters();
+  if (state.story) showMarks();
+};
+// Zooms out as far as it takes to have all events that violate the property in view.
+const showMarks = () => {
+  if (culprits.length === 0 || state.byTime) return;
+  const first = Math.min(...culprits.map(position)) - 1, last = Math.max(...culprits.map(position)) + 1;
+  const room = height - 2 * pad();
+  state.scale = Math.min(LINE + 1, room / (last - first));
+  state.top = Math.min(first, last + 2 - room / state.scale);
+  clampView();
+  redraw();
+};
 const setSearch = (words) => {
   state.words = words;
   applyFilters();
@@ -154,6 +171,7 @@ const KEYS = [
   [["n"], "n", "next match of the search", () => along(matches, 1)],
   [["N"], "N", "previous match", () => along(matches, -1)],
   [["/"], "/", "search", () => $("search").focus()],
+  [["w"], "w", "the whole run, or the timeline of the report", () => setStory(!state.story)],
   [["x"], "x", "causes and effects only", () => setCone(!state.cone)],
   [["t"], "t", "true time, or a row an event", () => setTime(!state.byTime)],
   [["+", "="], "+", "zoom in", () => zoom(1.4)],
@@ -206,6 +224,8 @@ const showFilters = () => {
   }
   $("lanes").replaceChildren(...lanes);
   $("only").checked = state.only;
+  $("whole").checked = !state.story;
+  $("whole").parentElement.hidden = story.length === 0;
 };
 
 const eventNear = (x, y) => {
@@ -299,6 +319,7 @@ const listen = () => {
     state.only = $("only").checked;
     applyFilters();
   });
+  $("whole").addEventListener("change", () => setStory(!$("whole").checked));
   $("by-time").addEventListener("change", () => setTime($("by-time").checked));
   $("cone").addEventListener("change", () => setCone($("cone").checked));
   $("match-next").addEventListener("click", () => along(matches, 1));
@@ -351,7 +372,10 @@ layOut();
 listen();
 const named = Number(location.hash.slice(1)) - firstStep;
 if (location.hash.length > 1 && named >= 0 && named < count) pick(named);
-else pick(culprits.length ? culprits[culprits.length - 1] : -1);
+else {
+  pick(culprits.length ? culprits[culprits.length - 1] : -1);
+  showMarks();
+}
 draw();
 document.body.dataset.ready = String(Math.round(performance.now()));
 view.focus();

@@ -1,4 +1,4 @@
-// The panels beside the diagram: the selected event in full, and the logs at that moment.
+// The panels beside the diagram: the selected event in full, and the states and logs at that moment.
 
 const make = (tag, properties = {}, ...children) => {
   const element = Object.assign(document.createElement(tag), properties);
@@ -33,7 +33,8 @@ const showEvent = () => {
     fact("leads to", ...some(out, (a) => {
       if (arrowTo[a] >= 0) return jumpTo(arrowTo[a], `#${firstStep + arrowTo[a]} ${describe(arrowTo[a])}`);
       const what = arrowKind[a] === LOST ? "lost in flight" : "still in flight at the end";
-      return make("span", { className: arrowKind[a] === LOST ? "lost" : "none" }, `${arrowBytes[a]} bytes ${what}`);
+      const content = data.names[a] || `${arrowBytes[a]} bytes`;
+      return make("span", { className: arrowKind[a] === LOST ? "lost" : "none" }, `${content} ${what}`);
     }));
   }
   const clock = make("div", { className: "clock" });
@@ -71,8 +72,27 @@ const hostOf = (i) => {
 };
 const blamed = new Set(culprits.map(hostOf).filter((lane) => lane >= 0));
 
+// The descriptions that each host has given of its state, ascending.
+const states = data.lanes.map(() => ({ at: [], text: [] }));
+for (const [lane, i, text] of data.states) {
+  states[lane].at.push(i);
+  states[lane].text.push(text);
+}
+const showStates = (moment) => {
+  const list = make("dl");
+  data.lanes.forEach((name, lane) => {
+    if (data.sorts[lane] !== 1) return;
+    const last = (events) => events[lowerBound(events, moment + 1) - 1] ?? -1;
+    const text = states[lane].text[lowerBound(states[lane].at, moment + 1) - 1] ?? "not recorded";
+    list.append(make("dt", {}, name), make("dd", {}, last(logs[lane].starts) > last(logs[lane].ends) ? text : "down"));
+  });
+  $("states").hidden = data.states.length === 0;
+  $("states").replaceChildren(make("h2", {}, "States"), list);
+};
+
 const showLogs = () => {
   const moment = state.pick < 0 ? count - 1 : state.pick;
+  showStates(moment);
   const columns = make("div", { id: "columns" });
   // First the servers of the events that violate the property, then that of the selected event.
   const rankOf = (lane) => (blamed.has(lane) ? 0 : lane === hostOf(state.pick) ? 1 : 2);

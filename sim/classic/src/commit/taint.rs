@@ -10,10 +10,8 @@ use chatroom_sim::names::Host;
 use chatroom_sim::observer::{DiskEvent, Event};
 use chatroom_sim::plan::{Change, DiskFault, Plan};
 use chatroom_sim::waiver::Cause;
+use chatroom_sim::wire::is_upkeep;
 use std::collections::{BTreeMap, BTreeSet};
-
-/// The lines by which peers detect a rollback. They carry nothing of the protocol.
-const GREETINGS: [&[u8]; 3] = [b"ping", b"hello ", b"age "];
 
 /// What a server has sent on a link.
 #[derive(Debug, Default)]
@@ -152,7 +150,8 @@ impl Taint {
                 .rsplit(|byte| *byte == b'\n')
                 .next()
                 .unwrap_or_default();
-            !GREETINGS.iter().any(|word| line.starts_with(word))
+            // Peers detect a rollback by these lines, which carry nothing of the protocol.
+            !is_upkeep(line)
         });
         has_message.then_some((who.host, reason))
     }

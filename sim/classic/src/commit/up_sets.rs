@@ -5,10 +5,11 @@
 //! monitor needs far fewer runs than the end-to-end checks. Like the monitors of Paxos, it reports
 //! at the end of the run, so that harm to clients takes precedence.
 
-use crate::monitor::wire::{Fields, Stream};
+use crate::monitor::wire::Fields;
 use chatroom_machine::{Machine, VolumeId};
 use chatroom_sim::names::{Host, Peer};
 use chatroom_sim::observer::{Context, DiskEvent, Event, Violation};
+use chatroom_sim::wire::Stream;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Property: the stored UP sets lead a recovery to the server that failed last.
@@ -120,7 +121,9 @@ impl UpSets {
             && let Some(stream) = self.streams.get_mut(&(who.host, link))
         {
             let mut terms = Vec::new();
-            stream.push(bytes, |body| terms.extend(term_of_order(body)));
+            stream.push(bytes, |message| {
+                terms.extend(message.body().and_then(term_of_order))
+            });
             for term in terms {
                 self.check_order(context.step, who.host, term)?;
             }

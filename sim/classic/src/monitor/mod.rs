@@ -30,10 +30,10 @@ use chatroom_sim::observer::{Context, DiskEvent, Event, Violation};
 use chatroom_sim::plan::{Change, DiskFault};
 use chatroom_sim::sometimes::Sometimes;
 use chatroom_sim::waiver::Cause;
+use chatroom_sim::wire::Stream;
 use facts::{Config, Fact, GroupId, Message, Record, Replica};
 use group::Group;
 use std::collections::{BTreeMap, BTreeSet};
-use wire::Stream;
 
 /// Property: a new ballot, a promise or a vote is sent only once it is durable.
 const SYNC: &str = "paxos-sync";
@@ -157,9 +157,11 @@ impl<D: Decoder> Monitor<D> {
             return;
         };
         let mut messages = Vec::new();
-        stream.push(bytes, |body| {
-            let collect = |replica, message| messages.push((replica, message));
-            self.decoder.message(who.host, link, body, collect);
+        stream.push(bytes, |message| {
+            if let Some(body) = message.body() {
+                let collect = |replica, message| messages.push((replica, message));
+                self.decoder.message(who.host, link, body, collect);
+            }
         });
         for (replica, message) in messages {
             self.apply(step, who, replica, Fact::Sent(message));
