@@ -84,8 +84,8 @@ pub trait Commands {
     /// Unless this is 0, some seeds try small runs: this many with three servers, and fewer with more.
     ///
     /// A small run has no steady clients, and none of the [`add_requests`](Self::add_requests).
-    /// Instead, clients numbered from 16 send one [`small_request`](Self::small_request) each. The
-    /// last of them read at every server, before and after a restart.
+    /// Instead, client 0 of each host connects when it has a [`small_request`](Self::small_request)
+    /// to send. The last of those read at every server, before and after a restart.
     const SMALL_RUNS: u8 = 0;
 
     /// Returns `count` valid requests for client `number`, each ending in a newline. The generator
@@ -214,9 +214,7 @@ pub struct PlanBuilder<'a, C> {
     pub choice: Choice,
     /// When all faults end.
     pub heal: u64,
-    /// Whether this is a [small run](Commands::SMALL_RUNS). Its final requests should then
-    /// write nothing that could cover the damage of a race.
-    pub is_small: bool,
+    is_small: bool,
     commands: &'a C,
 }
 

@@ -313,6 +313,7 @@ pub fn shrink_plan(
     property: &str,
     budget: Budget,
 ) -> Shrunk {
+    let begin = std::time::Instant::now();
     let shrunk = shrink_as_it_is(subject, plan, property, budget);
     // Otherwise a report would blame whichever input happened to precede the check.
     let mut exact = shrunk.plan.clone();
@@ -327,7 +328,12 @@ pub fn shrink_plan(
     if property != INVARIANT || budget.runs == 0 || exact == shrunk.plan || !still_fails() {
         return shrunk;
     }
-    let mut again = shrink_as_it_is(subject, &exact, property, budget);
+    let mut rest = budget;
+    if budget != Budget::default() {
+        rest.runs = budget.runs.saturating_sub(shrunk.runs);
+        rest.time = budget.time.saturating_sub(begin.elapsed());
+    }
+    let mut again = shrink_as_it_is(subject, &exact, property, rest);
     again.runs += shrunk.runs;
     again
 }

@@ -132,6 +132,8 @@ pub struct Recorder {
     pub records: Vec<Record>,
     /// The lanes, in the order of their first events.
     pub lanes: Vec<Lane>,
+    /// How many records were added.
+    added: usize,
     clocks: Vec<BTreeMap<u32, u64>>,
     links: BTreeMap<u64, Ends>,
     ended: BTreeMap<Incarnation, usize>,
@@ -264,6 +266,11 @@ impl Recorder {
     /// any order, and do not appear in traces. For a fault, use `plan` as the actor.
     pub fn narrate(&mut self, at: Instant, actor: &str, text: &str) {
         self.narration.push((at, one_line(actor), one_line(text)));
+    }
+
+    /// Returns whether the indices of the records still hold. A user may have removed some.
+    pub(crate) const fn is_whole(&self) -> bool {
+        self.records.len() == self.added
     }
 
     fn draft<N: MachineEvent>(&mut self, event: &Event<'_, N>) -> Draft {
@@ -474,6 +481,7 @@ impl Recorder {
         };
         self.clocks[lane] = clock;
         self.records.push(record);
+        self.added += 1;
     }
 
     fn lane(&mut self, lane: Lane) -> usize {

@@ -308,14 +308,18 @@ impl Model for Digest {
 }
 
 #[test]
-fn a_wrong_guess_among_unanswered_writes_is_cheap() {
-    let mut history = History::new(Digest(0));
-    for number in 1..=20 {
-        history.request(number, Some(number));
+fn unanswered_writes_are_cheap_to_place_if_few_are_out_of_order() {
+    for order in [vec![17, 9], (1..=20).collect(), (8..=15).collect()] {
+        let mut history = History::new(Digest(0));
+        for number in 1..=20 {
+            history.request(number, Some(number));
+        }
+        let mut state = Digest(0);
+        for number in order {
+            state.apply(&Some(number));
+        }
+        let read = history.request(30, None);
+        history.reply(31, read, state.0);
+        assert_eq!(history.check_within(2_000_000), Verdict::Linearizable);
     }
-    let mut state = Digest(0);
-    state.apply(&Some(17));
-    let read = history.request(30, None);
-    history.reply(31, read, state.apply(&Some(9)));
-    assert_eq!(history.check_within(100_000), Verdict::Linearizable);
 }

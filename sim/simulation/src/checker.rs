@@ -13,6 +13,7 @@ use chatroom_sim::observer::{Context, DiskEvent, Event, Observer, Violation};
 use chatroom_sim::plan::{Change, DiskFault, Plan};
 use chatroom_sim::sometimes::Sometimes;
 use chatroom_sim::waiver::{Cause, PROTOCOL};
+use chatroom_sim::wire::is_upkeep;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -213,17 +214,25 @@ impl<P: Protocol> Observer<Node<P>> for Checker<P> {
             self.last_events.insert(who.host, context.step);
         }
         // Observers see an output after the call that made it, but an input before its call.
-        if let Event::Emitted { .. } | Event::Sent { .. } = event {
+        if matches!(event, Event::Emitted { .. } | Event::Sent { .. }) && !is_heartbeat(event) {
             self.last_activity = Some(context.step);
         }
         if !may_show_partial_state(event) {
             self.check_states(context, matches!(event, Event::Over))?;
         }
-        if let Event::Received { .. } | Event::Disk { .. } = event {
+        if matches!(event, Event::Received { .. } | Event::Disk { .. }) && !is_heartbeat(event) {
             self.last_activity = Some(context.step);
         }
         Ok(())
     }
+}
+
+/// Returns whether an event only moves the core's own lines, which no handler sees.
+fn is_heartbeat<E>(event: &Event<'_, E>) -> bool {
+    let (Event::Sent { bytes, .. } | Event::Received { bytes, .. }) = event else {
+        return false;
+    };
+    bytes.split(|byte| *byte == b'\n').all(is_upkeep)
 }
 
 /// Returns whether an event can occur while a server has recovered only some of its records.

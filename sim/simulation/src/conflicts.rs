@@ -5,9 +5,11 @@ use chatroom_sim::linearizability::{Linearizability, Model};
 use chatroom_sim::random::Choice;
 
 /// How many requests show the model's states.
-const SAMPLE: u64 = 32;
+const SAMPLE: u64 = 256;
 /// How many requests are drawn in search of a suitable one. That is enough for a hundred keys.
 const DRAWS: u64 = 1_000;
+/// How many of them have the same id. A workload may derive its operation or its key from that.
+const DRAWS_PER_ID: u64 = 16;
 
 /// Returns the key of a request and whether it only reads, or `None` if it is no operation.
 type Classifier<'a> = Box<dyn Fn(&str) -> Option<(String, bool)> + 'a>;
@@ -36,21 +38,32 @@ impl<'a> Conflicts<'a> {
         let sample: Vec<_> = (1..=SAMPLE).map(|id| workload(id, choice.at(id))).collect();
         let classify = model.learn(&sample);
         let accesses: Vec<_> = sample.iter().filter_map(|line| classify(line)).collect();
-        let write = accesses.iter().find(|(_, is_read)| !is_read);
+        let read = accesses.iter().find(|(_, is_read)| *is_read);
         Self {
             workload,
-            key: write.map(|(key, _)| key.clone()),
-            has_reads: accesses.iter().any(|(_, is_read)| *is_read),
+            // A key has reads only if the sample has written it too.
+            key: read.or(accesses.first()).map(|(key, _)| key.clone()),
+            has_reads: read.is_some(),
             classify,
         }
     }
 
-    /// Returns a read or a write of the key. If the workload has none for this id, then at least a
+    /// Returns a read or a write of the key. If the workload has none, then at least a
     /// read is not replaced by a write.
-    pub(crate) fn request(&self, id: u64, is_read: bool, choice: Choice) -> String {
+    pub(crate) fn request(
+        &self,
+        new_id: impl Fn() -> u64,
+        is_read: bool,
+        choice: Choice,
+    ) -> String {
         let is_read = is_read && self.has_reads;
         let mut second_best = None;
-        for line in (0..DRAWS).map(|draw| (self.workload)(id, choice.at(draw))) {
+        let mut id = 0;
+        for draw in 0..DRAWS {
+            if draw % DRAWS_PER_ID == 0 {
+                id = new_id();
+            }
+            let line = (self.workload)(id, choice.at(draw));
             match (self.classify)(&line) {
                 Some((key, reads)) if reads == is_read && Some(&key) == self.key.as_ref() => {
                     return line;

@@ -21,23 +21,44 @@ pub(crate) fn drawn<C: Debug>(seed: u64, config: impl Fn(u64) -> C) -> Option<St
     (!drawn.is_empty()).then(|| drawn.join(", "))
 }
 
-/// Returns each innermost value with the names of the fields around it, as in `limits.lag: 5`.
+/// Returns each value and variant with the fields and indices that lead to it, as in `limits.lag: 5`.
 fn fields(value: &impl Debug) -> Vec<String> {
     let text = format!("{value:#?}");
-    let mut path = Vec::new();
+    // The enclosing values, each with its name and the number of its items so far.
+    let mut open: Vec<(String, usize)> = Vec::new();
     let mut fields = Vec::new();
     for line in text.lines().map(|line| line.trim().trim_end_matches(',')) {
-        let (name, value) = line
-            .split_once(": ")
-            .map_or((None, line), |(name, value)| (Some(name), value));
-        if line.ends_with(['{', '(', '[']) {
-            path.push(name);
-        } else if matches!(line, "}" | ")" | "]") {
-            path.pop();
-        } else {
-            let names: Vec<_> = path.iter().copied().chain([name]).flatten().collect();
-            fields.push(format!("{}: {value}", names.join(".")));
+        if matches!(line, "}" | ")" | "]") {
+            open.pop();
+            continue;
+        }
+        let mut name = String::new();
+        let mut value = line;
+        if let Some((outer, count)) = open.last_mut() {
+            let index = count.to_string();
+            let field = line.split_once(": ").map(|(field, rest)| {
+                value = rest;
+                field
+            });
+            name = format!("{outer}.{}", field.unwrap_or(&index));
+            *count += 1;
+        }
+        let bare = value.trim_end_matches(['{', '(', '[', ' ']);
+        if !bare.is_empty() {
+            fields.push(format!("{}: {bare}", name.trim_start_matches('.')));
+        }
+        if bare != value {
+            open.push((name, 0));
         }
     }
     fields
+}
+
+#[test]
+fn variants_and_the_order_of_items_are_settings_too() {
+    let config = |seed: u64| match seed {
+        0 => (Ok(2), [1, 2], 7),
+        _ => (Err(2), [2, 1], 7),
+    };
+    assert_eq!(drawn(0, config).as_deref(), Some("0: Ok, 1.0: 1, 1.1: 2"));
 }

@@ -87,7 +87,7 @@ impl Commands for Workload<'_> {
         };
         let new = || Conflicts::new(model, self.request.clone(), self.key);
         let conflicts = self.conflicts.get_or_init(new);
-        (conflicts.request(self.next_id(), is_read, choice) + "\n").into_bytes()
+        (conflicts.request(|| self.next_id(), is_read, choice) + "\n").into_bytes()
     }
 
     fn tolerates_early_faults(&self) -> bool {
@@ -149,11 +149,7 @@ impl Commands for Workload<'_> {
     fn add_final_requests(&self, builder: &mut PlanBuilder<'_, Self>, host: Host) {
         let choice = builder.choice.on("final").at(host.0.into());
         let at = builder.heal + 200 * MS + self.recovery_time.as_micros();
-        let requests = if builder.is_small {
-            self.small_request(true, choice)
-        } else {
-            self.burst(FINAL_CLIENT, choice, FINAL_REQUESTS)
-        };
+        let requests = self.burst(FINAL_CLIENT, choice, FINAL_REQUESTS);
         builder.open(host, FINAL_CLIENT, at);
         builder.say(host, FINAL_CLIENT, at + CLIENT_DELAY.as_micros(), requests);
     }

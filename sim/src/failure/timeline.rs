@@ -98,8 +98,13 @@ fn merge_losses(rows: Vec<Row>) -> Vec<Row> {
                     .is_some_and(|(_, theirs)| theirs == rest)
             })
         {
-            let end = other.text.len() - rest.len() - ", ".len();
-            other.text.insert_str(end, &to.replacen("to", " and", 1));
+            let receivers = &other.text[..other.text.len() - rest.len() - ", ".len()];
+            let receiver = to.trim_start_matches("to ");
+            if !receivers.split(' ').any(|known| known == receiver) {
+                other
+                    .text
+                    .insert_str(receivers.len(), &format!(" and {receiver}"));
+            }
             other.records.extend(row.records);
         } else {
             merged.push(row);

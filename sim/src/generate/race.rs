@@ -15,7 +15,7 @@ use crate::plan::{Change, Plan};
 use crate::random::Choice;
 use crate::wire::Describe;
 use chatroom_machine::Machine;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// How long the last reads may take, and the servers to calm down before them, in microseconds.
 const PATIENCE: u64 = 1_000 * MS;
@@ -28,10 +28,8 @@ enum Stage {
         round: usize,
         deadline: u64,
     },
-    /// The readers that still expect lines, and how many.
     Reading {
         round: usize,
-        unanswered: BTreeMap<Client, usize>,
     },
     Over,
 }
@@ -189,12 +187,12 @@ impl<'a> Race<'a> {
                 self.await_calm(0, now);
             }
             Stage::Calming { round, .. } => {
-                let unanswered = self.steps.read_everywhere(round);
-                self.stage = Stage::Reading { round, unanswered };
+                self.steps.read_everywhere(round);
+                self.stage = Stage::Reading { round };
                 self.wake_at = now + self.patience();
             }
-            Stage::Reading { round, unanswered } => {
-                self.is_stalled |= !unanswered.is_empty();
+            Stage::Reading { round } => {
+                self.is_stalled |= !self.is_answered();
                 if round == 0 && self.steps.restart(self.choice.on("restart")) {
                     self.await_calm(1, now);
                 }
@@ -203,15 +201,16 @@ impl<'a> Race<'a> {
         }
     }
 
+    fn is_answered(&self) -> bool {
+        self.steps.unanswered.values().all(|count| *count == 0)
+    }
+
     fn received(&mut self, client: Client, bytes: &[u8], now: u64) {
-        if let Stage::Reading { unanswered, .. } = &mut self.stage
-            && let Some(lines) = unanswered.get_mut(&client)
-        {
-            *lines = lines.saturating_sub(bytes.iter().filter(|byte| **byte == b'\n').count());
-            unanswered.retain(|_, lines| *lines > 0);
-            if unanswered.is_empty() {
-                self.wake_at = now + 1;
-            }
+        if let Some(count) = self.steps.unanswered.get_mut(&client.host) {
+            *count = count.saturating_sub(bytes.iter().filter(|byte| **byte == b'\n').count());
+        }
+        if matches!(self.stage, Stage::Reading { .. }) && self.is_answered() {
+            self.wake_at = now + 1;
         }
     }
 }
@@ -260,8 +259,12 @@ impl<M: Machine> Observer<M> for Race<'_> {
             Event::Opened {
                 who, link, peer, ..
             } => self.cues.opened(who.host, link, peer),
-            Event::Started { who } => _ = self.steps.running.insert(who.host),
+            Event::Started { who } => {
+                self.steps.running.insert(who.host);
+                self.steps.unanswered.remove(&who.host);
+            }
             Event::Ended { who, .. } => _ = self.steps.running.remove(&who.host),
+            Event::ClientLost { client, .. } => _ = self.steps.unanswered.remove(&client.host),
             Event::ClientReceived { client, bytes, .. } => self.received(client, bytes, now),
             _ => {}
         }

@@ -18,9 +18,6 @@ use chatroom_machine::{Instant, ListenerId};
 pub(super) const TIME: u64 = 8_000 * MS;
 /// The numbers of servers. Quorums of different sizes need many servers to differ.
 pub(super) const HOSTS: [u16; 16] = [2, 3, 3, 3, 3, 3, 4, 5, 5, 5, 6, 6, 6, 7, 7, 7];
-/// Each request has a client of its own, so that none waits behind another. The lower numbers are
-/// left to the workload.
-const FIRST_CLIENT: u8 = 16;
 const WRITES: usize = 16;
 /// The reads besides those at the end.
 const EARLY_READS: usize = 16;
@@ -35,32 +32,20 @@ pub(super) struct Material {
     /// When the first step may happen, in microseconds.
     pub(super) earliest: u64,
     pub(super) listener: ListenerId,
-    pub(super) writes: Vec<Request>,
-    pub(super) early_reads: Vec<Request>,
-    /// Two for each server.
-    pub(super) last_reads: Vec<Request>,
-}
-
-#[derive(Clone, Debug)]
-pub(super) struct Request {
-    pub(super) client: u8,
     pub(super) greeting: Option<&'static [u8]>,
-    pub(super) bytes: Vec<u8>,
+    pub(super) writes: Vec<Vec<u8>>,
+    pub(super) early_reads: Vec<Vec<u8>>,
+    /// Two for each server.
+    pub(super) last_reads: Vec<Vec<u8>>,
 }
 
 impl<C: Commands> PlanBuilder<'_, C> {
     pub(super) fn small_runs(&self) -> Tactic {
-        let mut clients = FIRST_CLIENT..=u8::MAX;
+        let mut indices = 0..;
         let mut requests = |count, is_read| {
-            let request = |client: u8| {
-                let choice = self.choice.on("small requests").at(client.into());
-                Request {
-                    client,
-                    greeting: self.commands.greeting(client),
-                    bytes: self.commands.small_request(is_read, choice),
-                }
-            };
-            clients.by_ref().take(count).map(request).collect()
+            let choice = |index| self.choice.on("small requests").at(index);
+            let request = |index| self.commands.small_request(is_read, choice(index));
+            indices.by_ref().take(count).map(request).collect()
         };
         let may_begin_early = self.commands.tolerates_early_faults();
         Tactic::Small(Material {
@@ -69,6 +54,7 @@ impl<C: Commands> PlanBuilder<'_, C> {
             has_volumes: self.commands.has_volumes(),
             earliest: if may_begin_early { 0 } else { WARM_UP },
             listener: C::LISTENER,
+            greeting: self.commands.greeting(0),
             writes: requests(WRITES, false),
             early_reads: requests(EARLY_READS, true),
             last_reads: requests(2 * usize::from(self.plan.hosts), true),

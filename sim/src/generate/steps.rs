@@ -7,12 +7,13 @@ use super::aim::Cue;
 use super::faults::{any_host, crash, links};
 use super::majority::Majority;
 use super::messages::message_fault;
-use super::small::{Material, Request};
+use super::small::Material;
 use super::trial::flight;
 use crate::names::{Client, Host};
 use crate::plan::{Change, Direction, DiskFault, Plan};
 use crate::random::Choice;
 use chatroom_machine::Duration;
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,12 +74,14 @@ pub(super) struct Steps<'a> {
     /// The time of the current step.
     pub(super) now: u64,
     pub(super) running: BTreeSet<Host>,
+    /// How many replies the client of each host expects, if it is connected.
+    pub(super) unanswered: BTreeMap<Host, usize>,
     hosts: Vec<Host>,
     material: &'a Material,
     weighted: Vec<Step>,
     /// The requests that are left.
-    writes: &'a [Request],
-    reads: &'a [Request],
+    writes: &'a [Vec<u8>],
+    reads: &'a [Vec<u8>],
     /// The servers of the latest requests.
     asked: Vec<Host>,
     actor: Host,
@@ -102,6 +105,7 @@ impl<'a> Steps<'a> {
         Self {
             now: 0,
             running: BTreeSet::new(),
+            unanswered: BTreeMap::new(),
             hosts: (0..plan.hosts).map(Host).collect(),
             material,
             weighted: Step::weighted(plan.hosts, material, has_message_faults, choice),
@@ -136,7 +140,13 @@ impl<'a> Steps<'a> {
     }
 
     pub(super) fn next_change(&mut self) -> Option<Change> {
-        self.next_at().map(|_| self.agenda.remove(0).1)
+        let (_, change) = self.next_at().map(|_| self.agenda.remove(0))?;
+        if let Change::Say(client, _) = change {
+            self.unanswered
+                .entry(client.host)
+                .and_modify(|count| *count += 1);
+        }
+        Some(change)
     }
 
     /// Takes the first step: requests, in a cluster that may be divided or have slow links.
@@ -213,14 +223,12 @@ impl<'a> Steps<'a> {
         true
     }
 
-    /// Sends a round of the last reads, and returns how many lines each client expects.
-    pub(super) fn read_everywhere(&mut self, round: usize) -> BTreeMap<Client, usize> {
+    /// Sends a round of the last reads.
+    pub(super) fn read_everywhere(&mut self, round: usize) {
         let reads = &self.material.last_reads[round * self.hosts.len()..];
-        let reads = self.hosts.clone().into_iter().zip(reads);
-        let lines = |read: &Request| 1 + usize::from(read.greeting.is_some());
-        reads
-            .map(|(host, read)| (self.send(host, read, self.now), lines(read)))
-            .collect()
+        for (host, read) in self.hosts.clone().into_iter().zip(reads) {
+            self.send(host, read, self.now);
+        }
     }
 
     fn make(&mut self, changes: impl IntoIterator<Item = Change>) {
@@ -233,13 +241,15 @@ impl<'a> Steps<'a> {
         self.agenda.splice(index..index, changes);
     }
 
-    fn send(&mut self, host: Host, request: &Request, at: u64) -> Client {
-        let number = request.client;
-        let client = Client { host, number };
-        let bytes = [request.greeting.unwrap_or_default(), &request.bytes].concat();
-        let open = Change::Open(client, self.material.listener);
-        self.make_at(at, [open, Change::Say(client, bytes)]);
-        client
+    fn send(&mut self, host: Host, request: &[u8], at: u64) {
+        let client = Client { host, number: 0 };
+        let say = |bytes: &[u8]| Change::Say(client, bytes.to_vec());
+        if let Entry::Vacant(entry) = self.unanswered.entry(host) {
+            entry.insert(0);
+            self.make([Change::Open(client, self.material.listener)]);
+            self.make(self.material.greeting.map(say));
+        }
+        self.make_at(at, [say(request)]);
     }
 
     /// Sends a few requests, each to another server. The first of a run is a write.

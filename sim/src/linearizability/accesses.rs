@@ -1,24 +1,29 @@
 //! Learns from a model which requests only read.
 
 use super::{Model, Request};
+use std::collections::BTreeMap;
+
+/// How many states of each key a request is tried on.
+const STATES: usize = 16;
 
 /// The key of a request, and whether it is a read; or `None` if it is no operation.
 pub(super) type Access = Option<(String, bool)>;
 
 /// Returns a function that classifies requests. A read changes none of the states that the `sample`
-/// of requests leads through, and tells at least two of them apart.
+/// of requests leads its key through, and tells at least two of them apart.
 pub(super) fn classifier<S: Model, F: Fn(&str) -> Request<S::Operation>>(
     initial: &S,
     sample: &[String],
     parse: F,
 ) -> impl Fn(&str) -> Access + use<S, F> {
-    let mut states = vec![initial.clone()];
-    let mut state = initial.clone();
+    let mut keys = BTreeMap::<String, Vec<S>>::new();
     for line in sample {
-        if let Request::Operation(_, operation) = parse(line) {
+        if let Request::Operation(key, operation) = parse(line) {
+            let states = keys.entry(key).or_insert_with(|| vec![initial.clone()]);
+            let mut state = states[states.len() - 1].clone();
             state.apply(&operation);
-            if !states.contains(&state) {
-                states.push(state.clone());
+            if states.len() < STATES && !states.contains(&state) {
+                states.push(state);
             }
         }
     }
@@ -26,7 +31,7 @@ pub(super) fn classifier<S: Model, F: Fn(&str) -> Request<S::Operation>>(
         let Request::Operation(key, operation) = parse(line) else {
             return None;
         };
-        let outputs = states.iter().map(|before| {
+        let outputs = keys.get(&key).into_iter().flatten().map(|before| {
             let mut after = before.clone();
             let output = after.apply(&operation);
             (after == *before).then_some(output)

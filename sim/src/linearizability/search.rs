@@ -19,6 +19,7 @@
 //!
 //! Where only an unanswered call can come next, the search is breadth-first until it explains another
 //! reply. It would otherwise try all orders of the other unanswered calls after each wrong guess.
+//! Calls that were sent one after the other count as one guess, since they tend to keep their order.
 
 use super::pruning::{Effect, Facts};
 use super::transitions::{INITIAL, Transitions};
@@ -43,9 +44,12 @@ struct Configuration {
     admitted: usize,
     /// The calls that may take effect next, in ascending order.
     ready: Vec<usize>,
-    /// How many steps have explained a reply or made way for one, and how many others have followed.
+    /// How many steps have explained a reply or made way for one.
     progress: usize,
+    /// How many series of consecutive unanswered calls have followed the last of those steps.
     guesses: usize,
+    /// The call that took effect last.
+    last: usize,
 }
 
 /// Equal for calls that can swap places in any order, given that both are possible now.
@@ -104,6 +108,7 @@ impl Search<'_, '_> {
             ready: Vec::new(),
             progress: 0,
             guesses: 0,
+            last: 0,
         };
         self.settle(&mut start);
         let mut stacks = BTreeMap::from([((0, Reverse(0)), vec![start])]);
@@ -171,6 +176,7 @@ impl Search<'_, '_> {
         let mut successors = Vec::new();
         let mut tried = Vec::new();
         let mut has_final_overwrite = false;
+        let mut series = (current.guesses > 0).then_some(current.last);
         for (position, &call) in current.ready.iter().enumerate() {
             if self.transitions.steps > self.limit {
                 return None;
@@ -198,7 +204,8 @@ impl Search<'_, '_> {
             next.state = state;
             next.ready.remove(position);
             let has_read = self.settle(&mut next);
-            next.guesses += 1;
+            next.last = call;
+            next.guesses += usize::from(series.take_if(|last| *last < call).is_none());
             if is_answered || has_read || self.can_explain(&next) {
                 next.progress += 1;
                 next.guesses = 0;

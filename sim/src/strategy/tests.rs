@@ -47,12 +47,15 @@ fn fail(
         panic!("{message}");
     };
     let files = fs::read_dir(&folder).unwrap();
-    let files: Vec<_> = files.map(|file| file.unwrap().path()).collect();
-    let saved: Vec<_> = files.iter().map(|file| fs::read(file).unwrap()).collect();
-    assert_eq!(saved.len(), 1, "{files:?}");
-    assert_eq!(Plan::parse(&saved[0]).as_ref(), Ok(&*case));
+    let mut files: Vec<_> = files.map(|file| file.unwrap().path()).collect();
+    files.sort();
+    let [view, plan] = &files[..] else {
+        panic!("{files:?}");
+    };
+    assert_eq!(Plan::parse(&fs::read(plan).unwrap()).as_ref(), Ok(&*case));
     assert!(message.contains(&case.to_string()), "{message}");
-    assert!(message.ends_with(files[0].to_str().unwrap()), "{message}");
+    assert!(message.contains(plan.to_str().unwrap()), "{message}");
+    assert!(message.ends_with(view.to_str().unwrap()), "{message}");
     (case, message)
 }
 

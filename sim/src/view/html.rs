@@ -79,10 +79,16 @@ impl<'a> Data<'a> {
         let mut diagram = Diagram::new(page.plan, page.recorder);
         data.head(page, &diagram);
         data.records(page, &diagram);
-        data.names(page.recorder, &mut diagram);
+        let nothing = Recorder::default();
+        let details = if page.recorder.is_whole() {
+            page.recorder
+        } else {
+            &nothing
+        };
+        data.names(details, &mut diagram);
         data.shapes(&diagram);
-        data.operations(page.recorder);
-        data.states(page.recorder, &diagram);
+        data.operations(details);
+        data.states(details, &diagram);
         data.violation(page);
         data.log(page);
         let words = std::mem::take(&mut data.words);
@@ -335,8 +341,8 @@ impl<'a> Data<'a> {
         let events = violation.events.iter();
         self.numbers("events", events.filter_map(|step| index_of(records, *step)));
         // A narrated run tells its story without records.
-        let is_narrated = !page.recorder.narration.is_empty();
-        let story = (!is_narrated).then(|| story(page.recorder, violation));
+        let has_story = page.recorder.is_whole() && page.recorder.narration.is_empty();
+        let story = has_story.then(|| story(page.recorder, violation));
         self.numbers("story", story.unwrap_or_default());
         self.text.push('}');
     }

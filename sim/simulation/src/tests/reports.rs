@@ -147,6 +147,16 @@ fn a_report_shows_all_votes_for_a_marked_decision() {
 }
 
 #[test]
+fn a_silent_handler_is_blamed_instead_of_the_next_heartbeat() {
+    let simulation = offers().always("alone", |cluster| {
+        assert!(cluster.servers().all(|(_, server)| server.votes < 3));
+    });
+    let report = assert_reports(&simulation, "at 500000 kill 3 rst\n", &[]);
+    let mark = report.lines().rfind(|line| line.starts_with("  >"));
+    assert!(mark.unwrap().ends_with("yes tea"), "{report}");
+}
+
+#[test]
 fn a_report_shows_only_the_settings_that_vary() {
     let simulation = failing_at_the_end()
         .configure(|config| config.limits.masters = 77)

@@ -23,6 +23,19 @@ impl Model for Cell {
     }
 }
 
+/// Takes the type of its first operation, and panics at an operation of another type.
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct Typed(Option<u8>);
+
+impl Model for Typed {
+    type Operation = u8;
+    type Output = ();
+
+    fn apply(&mut self, kind: &u8) {
+        assert_eq!(self.0.get_or_insert(*kind), kind);
+    }
+}
+
 fn cells() -> Simulation<Tickets> {
     let request = |line: &str| {
         let (key, operation) = line.split_once(' ').unwrap();
@@ -43,8 +56,7 @@ fn plans(simulation: &Simulation<Tickets>, profile: Profile, seeds: u64) -> Vec<
 }
 
 fn is_small(plan: &Plan) -> bool {
-    let mut clients = plan.events.iter().filter_map(|event| event.change.client());
-    clients.any(|client| client.number >= 16)
+    plan.events.iter().any(|event| event.change == Change::Heal)
 }
 
 fn request(event: &ScheduledChange) -> Option<(Host, &str)> {
@@ -61,11 +73,13 @@ fn is_fault(event: &ScheduledChange) -> bool {
 #[test]
 fn a_small_run_has_one_key_and_ends_with_reads_around_a_restart() {
     let mut sizes = BTreeSet::new();
-    for plan in plans(&cells(), Profile::Swarm, 120)
+    for mut plan in plans(&cells(), Profile::Swarm, 120)
         .into_iter()
         .filter(is_small)
     {
         sizes.insert(plan.hosts);
+        // The usual final requests follow once the servers must have recovered.
+        plan.events.retain(|event| event.at < plan.phases.heal);
         let lines = plan.events.iter().filter_map(request);
         let keys: BTreeSet<_> = lines.map(|(_, line)| line.split(' ').next()).collect();
         assert_eq!(keys.len(), 1, "{plan}");
@@ -75,7 +89,7 @@ fn a_small_run_has_one_key_and_ends_with_reads_around_a_restart() {
             .iter()
             .skip_while(|event| event.change != Change::Heal);
         let mut rounds = vec![BTreeSet::new()];
-        for event in healed.filter(|event| event.at < plan.phases.heal) {
+        for event in healed {
             if let Change::Kill(Host(0), _) = event.change {
                 rounds.push(BTreeSet::new());
             }
@@ -106,6 +120,42 @@ fn small_runs_and_early_faults_keep_to_the_profile() {
         let is_crash = |change: &Change| matches!(change, Change::Kill(..) | Change::Disk(..));
         assert!(faults.all(|event| is_crash(&event.change)), "{plan}");
     }
+}
+
+#[test]
+fn a_model_gets_only_the_operations_of_its_own_key() {
+    let request = |line: &str| Request::Operation(line[..1].into(), line.as_bytes()[0]);
+    let checker = Linearizability::new(Typed(None), request, |_| Reply::Unknown);
+    let workload = |id, _| format!("{}{id}", id % 3);
+    let simulation = Simulation::<Tickets>::new(workload).linearizable(checker);
+    for plan in plans(&simulation, Profile::Crash, 20)
+        .into_iter()
+        .filter(is_small)
+    {
+        let small = plan
+            .events
+            .iter()
+            .filter(|event| event.at < plan.phases.heal);
+        let keys: BTreeSet<_> = small
+            .filter_map(self::request)
+            .map(|(_, line)| &line[..1])
+            .collect();
+        assert_eq!(keys.len(), 1, "{plan}");
+    }
+}
+
+#[test]
+fn a_small_run_needs_no_more_connections_than_a_long_one() {
+    let simulation = tickets().configure(|config| config.limits.masters = 2);
+    let simulation = simulation.always("admitted", |cluster| {
+        assert!(
+            !cluster
+                .replies()
+                .iter()
+                .any(|line| line.contains("are taken"))
+        );
+    });
+    simulation.assert_passes(Profile::Crash, 0..10);
 }
 
 #[test]
