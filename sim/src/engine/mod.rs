@@ -51,6 +51,7 @@ use tally::FaultTally;
 pub use contract::violation;
 pub(crate) use host::Dropped;
 pub(crate) use invariants::PROPERTY as INVARIANT;
+pub(crate) use stream::SHORT_WRITE_WAIT;
 
 /// The system under simulation: how to create a machine, and which host a machine reaches when it
 /// dials.

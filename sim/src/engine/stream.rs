@@ -11,7 +11,7 @@ use chatroom_machine::{Disconnect, Machine, gather};
 
 /// The longest wait, in microseconds, before the transport accepts the rest of a write that it
 /// accepted in part.
-const SHORT_WRITE_WAIT: u64 = 500;
+pub(crate) const SHORT_WRITE_WAIT: u64 = 500;
 /// How long a blocked window update waits before it is sent again, in microseconds.
 const WINDOW_PROBE: u64 = 50_000;
 

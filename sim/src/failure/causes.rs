@@ -1,5 +1,6 @@
 //! Follows a violating event back through the messages and disk writes that led to it.
 
+use crate::engine::SHORT_WRITE_WAIT;
 use crate::trace::{Lane, Record};
 use std::iter::successors;
 
@@ -42,7 +43,10 @@ fn cause(records: &[Record], index: usize) -> Option<usize> {
     let earlier = records[..index].iter().enumerate().rev();
     let mut own = earlier.filter(|(_, other)| other.lane == record.lane);
     let found = match (record.kind, record.lane) {
-        ("received", _) => return position(records, *record.from.last()?),
+        ("received", _) => {
+            let write = position(records, *record.from.last()?)?;
+            return successors(Some(write), |write| earlier_part(records, *write)).last();
+        }
         ("stored", _) => own.find(|(_, other)| other.kind == "storing"),
         // A server takes no simulated time to react to an input.
         (_, Lane::Host(_)) => own
@@ -51,6 +55,19 @@ fn cause(records: &[Record], index: usize) -> Option<usize> {
         (_, Lane::Plan | Lane::Client(_)) => None,
     };
     found.map(|(index, _)| index)
+}
+
+/// Returns the write that the one at `index` continues. A transport may accept the rest of a write a
+/// moment later, and then no input comes before it.
+fn earlier_part(records: &[Record], index: usize) -> Option<usize> {
+    let write = &records[index];
+    let earlier = records[..index].iter().enumerate().rev();
+    let (previous, _) = earlier
+        .take_while(|(_, other)| write.at.since(other.at).as_micros() <= SHORT_WRITE_WAIT)
+        .find(|(_, other)| {
+            (other.kind, other.lane, other.link) == ("sent", write.lane, write.link)
+        })?;
+    cause(records, index).is_none().then_some(previous)
 }
 
 /// Returns the index of the record of a step.

@@ -95,11 +95,16 @@ fn plan(changes: &str) -> Plan {
 
 #[track_caller]
 fn assert_reports(simulation: &Simulation<Offers>, changes: &str, parts: &[&str]) -> String {
+    assert_plan_reports(simulation, &plan(changes), parts)
+}
+
+#[track_caller]
+fn assert_plan_reports(simulation: &Simulation<Offers>, plan: &Plan, parts: &[&str]) -> String {
     let budget = Budget {
         runs: 0,
         ..Budget::default()
     };
-    let failure = Failure::of_plan(simulation, &plan(changes), budget, "");
+    let failure = Failure::of_plan(simulation, plan, budget, "");
     let report = failure.unwrap().unwrap().to_string();
     for part in parts {
         assert!(report.contains(part), "{part}:\n{report}");
@@ -139,11 +144,14 @@ fn a_report_shows_all_votes_for_a_marked_decision() {
     let simulation = offers().on_event("undecided", |(): &mut (), _, Said(text)| {
         assert!(!text.starts_with("decided"));
     });
-    assert_reports(
-        &simulation,
-        "",
-        &["age 1 yes tea", "age 2 yes tea", "age 3 yes tea"],
-    );
+    let votes = ["age 1 yes tea", "age 2 yes tea", "age 3 yes tea"];
+    assert_reports(&simulation, "", &votes);
+    for seed in 0..20 {
+        let mut plan = plan("");
+        plan.seed = seed;
+        plan.net.short_write = 700;
+        assert_plan_reports(&simulation, &plan, &votes);
+    }
 }
 
 #[test]
