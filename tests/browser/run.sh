@@ -31,7 +31,7 @@ failure() {
     mv "$pages/$1"/*.html "$pages/$1.html"
 }
 failure chat chatroom --broken twice
-failure store chatroom --protocol kv --broken read-locally
+failure store chatroom --protocol kv --broken read-unconfirmed
 failure paxos chatroom --broken half-is-enough
 failure raft examples/raft --broken vote-forgotten
 python3 tests/browser/page.py "$pages" "$@"

@@ -172,7 +172,9 @@ const refilter = () => {
   const list = [], found = [];
   for (let i = 0; i < count; i++) {
     rank[i] = list.length;
-    if (!state.groups[groupOf[i]] || !state.lanes[laneOf[i]]) continue;
+    // A failed dial is in the story only because a dropped message is drawn from it.
+    const isAnchor = state.story && isInStory[i] && GROUPS[groupOf[i]].hidden;
+    if (!(state.groups[groupOf[i]] || isAnchor) || !state.lanes[laneOf[i]]) continue;
     // A search covers the whole run.
     if (state.story && !isInStory[i] && !matching[i]) continue;
     if (state.only && searching && !matching[i]) continue;

@@ -150,7 +150,8 @@ fn a_report_shows_all_votes_for_a_marked_decision() {
         let mut plan = plan("");
         plan.seed = seed;
         plan.net.short_write = 700;
-        assert_plan_reports(&simulation, &plan, &votes);
+        let voters = ["from server1", "from server2", "from server3"];
+        assert_plan_reports(&simulation, &plan, &voters);
     }
 }
 
