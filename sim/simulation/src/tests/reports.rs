@@ -208,3 +208,21 @@ fn the_picture_has_the_states_of_the_servers() {
     let last_vote = decision.unwrap() - 1;
     assert!(page.contains(&format!("[1,{last_vote},\"1 decided\"]")));
 }
+
+/// A run may be so expensive that only a few are affordable.
+#[test]
+fn a_tiny_budget_removes_requests_that_do_not_matter() {
+    let simulation = offers()
+        .servers(3)
+        .eventually("hopeless", |_| panic!("it always fails"))
+        .shrink_runs(3);
+    let sweep = std::panic::AssertUnwindSafe(|| simulation.assert_passes(Profile::Calm, 0..1));
+    let panic = std::panic::catch_unwind(sweep).unwrap_err();
+    let report = panic.downcast_ref::<String>().unwrap();
+    assert!(report.contains("in 3 runs"), "{report}");
+    assert!(report.contains("`Simulation::shrink_runs`"), "{report}");
+
+    let path = report.lines().find_map(|line| line.strip_prefix("plan: "));
+    let shrunk = std::fs::read_to_string(path.unwrap()).unwrap();
+    assert!(!shrunk.contains(" say "), "{shrunk}");
+}
