@@ -2,11 +2,12 @@
 //! and a quiet period in which the servers must recover.
 //!
 //! Every protocol gets its faults from this generator. The protocol's [`Commands`] supply the
-//! workload, and say which failures it claims to tolerate. The seed chooses one of six schedules:
+//! workload, and say which failures it claims to tolerate. The seed chooses one of seven schedules:
 //!
 //! - *Scattered*: independent faults of all kinds overlap for a few seconds.
 //! - *Storm*: crashes, pauses and partitions come in rounds, with time for progress between them.
 //! - *Majority*: only a bare majority is connected, and its members are exchanged.
+//! - *Interruptions*: whoever sends one kind of message leaves such a majority, with a backlog.
 //! - *Absences*: long pauses and partitions come in rounds.
 //! - *Rollback*: one disk is restored from an old image, if [`Commands::notices_old_disks`].
 //! - *Small*: a few conflicting requests meet faults between single messages, if the workload
@@ -30,6 +31,7 @@ mod draft;
 mod early;
 mod exchanges;
 mod faults;
+mod interruptions;
 mod majority;
 mod messages;
 mod nemesis;
@@ -228,13 +230,14 @@ pub fn generate<C: Commands>(
 ) -> Plan {
     let choice = Choice::seed(seed).on(C::NAME);
     let schedule = Schedule::draw::<C>(profile, choice);
+    let is_bare = matches!(schedule, Schedule::Majority | Schedule::Interruptions);
     let hosts = match choice.on("hosts").below(16) {
         index if schedule == Schedule::Small => small::HOSTS[index as usize],
         // Three servers need the fewest faults in a row to lose a majority's knowledge.
         _ if schedule != Schedule::Scattered && choice.on("three").chance(600) => 3,
         // Two majorities of an even number of servers share at least two.
-        ..10 if schedule == Schedule::Majority => 3,
-        _ if schedule == Schedule::Majority => 5,
+        ..10 if is_bare => 3,
+        _ if is_bare => 5,
         0 => 2,
         1..=6 => 3,
         7..=10 => 4,
@@ -313,7 +316,11 @@ pub fn generate_for<C: Commands>(
             Some(Tactic::Strikes(Vec::new()))
         }
         Schedule::Storm => Some(builder.add_storm()),
-        Schedule::Majority => builder.add_majority().or_else(|| Some(builder.add_storm())),
+        Schedule::Majority | Schedule::Interruptions => Some(match builder.add_majority() {
+            Some(majority) if schedule == Schedule::Majority => Tactic::Majority(majority),
+            Some(majority) => Tactic::Interruptions(majority),
+            None => builder.add_storm(),
+        }),
         Schedule::Absences => {
             builder.add_absences();
             Some(Tactic::Strikes(Vec::new()))

@@ -38,6 +38,7 @@ pub(super) enum Tactic {
     /// Single faults of these kinds, of which there may be none.
     Strikes(Vec<Kind>),
     Majority(Majority),
+    Interruptions(Majority),
     Small(Material),
 }
 

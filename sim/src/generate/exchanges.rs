@@ -8,10 +8,20 @@
 use super::aim::Cue;
 use super::faults::crash;
 use super::majority::Majority;
+use super::traffic::burst_size;
 use super::{MS, WARM_UP};
 use crate::names::Host;
 use crate::plan::{Change, DiskFault};
 use crate::random::Choice;
+
+/// Divides a run into rounds, each of which ends with an exchange.
+pub(super) trait Rounds {
+    /// Ends the round if it has awaited this cue.
+    fn react(&mut self, cue: &Cue, now: u64, choice: Choice) -> Option<Exchange>;
+
+    /// Ends the round if it has lasted long enough.
+    fn tick(&mut self, now: u64, choice: Choice) -> Option<Exchange>;
+}
 
 /// Times are in microseconds.
 pub(super) struct Exchanges {
@@ -41,8 +51,8 @@ pub(super) struct Exchange {
     pub(super) changes: Vec<(u64, Change)>,
     /// When the last of them is made.
     pub(super) end: u64,
-    /// Who should get a burst of requests as it leaves, and when that is.
-    pub(super) burst: Option<(Host, u64)>,
+    /// Who should get a burst of requests as it leaves, when that is, and how many.
+    pub(super) burst: Option<(Host, u64, u64)>,
 }
 
 impl Exchanges {
@@ -61,31 +71,6 @@ impl Exchanges {
                 style: choice,
             },
         }
-    }
-
-    /// Ends the round if it has awaited this cue.
-    pub(super) fn react(&mut self, cue: &Cue, now: u64, choice: Choice) -> Option<Exchange> {
-        if !self.majority.members().contains(&cue.sender) {
-            return None;
-        }
-        let known = if cue.is_write {
-            &mut self.writes
-        } else {
-            &mut self.others
-        };
-        if !known.contains(&cue.kind) {
-            known.push(cue.kind);
-        }
-        // Several members may give the cue, and the first should not always be the one.
-        let is_due = self.round.awaited == Some(cue.kind) && choice.chance(700);
-        (is_due && now >= self.round.begin)
-            .then(|| self.exchange(cue.sender, cue.is_write, now, choice))
-    }
-
-    /// Ends the round if it has lasted long enough.
-    pub(super) fn tick(&mut self, now: u64, choice: Choice) -> Option<Exchange> {
-        let &anyone = choice.on("member").pick(self.majority.members())?;
-        (now >= self.round.deadline).then(|| self.exchange(anyone, false, now, choice))
     }
 
     /// Ends the round. `actor` has just done something, which may be a write to its disk. It may
@@ -133,10 +118,11 @@ impl Exchanges {
             changes.push((end, Change::Start(actor)));
         }
         self.round = self.next_round(end + 1, forgets, choice.on("next"));
+        let burst = (leaver, at, burst_size(choice));
         Exchange {
             changes,
             end,
-            burst: style.on("bursts").chance(500).then_some((leaver, at)),
+            burst: style.on("bursts").chance(500).then_some(burst),
         }
     }
 
@@ -167,5 +153,30 @@ impl Exchanges {
             .filter(|_| choice.on("writes").chance(600));
         round.awaited = write.or(choice.on("kind").pick(&self.others)).copied();
         round
+    }
+}
+
+impl Rounds for Exchanges {
+    fn react(&mut self, cue: &Cue, now: u64, choice: Choice) -> Option<Exchange> {
+        if !self.majority.members().contains(&cue.sender) {
+            return None;
+        }
+        let known = if cue.is_write {
+            &mut self.writes
+        } else {
+            &mut self.others
+        };
+        if !known.contains(&cue.kind) {
+            known.push(cue.kind);
+        }
+        // Several members may give the cue, and the first should not always be the one.
+        let is_due = self.round.awaited == Some(cue.kind) && choice.chance(700);
+        (is_due && now >= self.round.begin)
+            .then(|| self.exchange(cue.sender, cue.is_write, now, choice))
+    }
+
+    fn tick(&mut self, now: u64, choice: Choice) -> Option<Exchange> {
+        let &anyone = choice.on("member").pick(self.majority.members())?;
+        (now >= self.round.deadline).then(|| self.exchange(anyone, false, now, choice))
     }
 }

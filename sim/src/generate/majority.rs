@@ -3,7 +3,6 @@
 //! Quorum protocols rely on the one server that two successive majorities share. While all servers
 //! are connected, a second copy hides it if that server forgets or misreports something.
 
-use super::draft::Tactic;
 use super::faults::{Kind, crash, links};
 use super::{Commands, Families, MS, PlanBuilder, WARM_UP};
 use crate::names::Host;
@@ -154,7 +153,7 @@ impl Exclusion {
 impl<C: Commands> PlanBuilder<'_, C> {
     /// Excludes the first outsiders, and leaves the exchanges to the trial run. Returns `None` if
     /// this plan can have no majority schedule.
-    pub(super) fn add_majority(&mut self) -> Option<Tactic> {
+    pub(super) fn add_majority(&mut self) -> Option<Majority> {
         let choice = self.choice.on("majority");
         let hosts = self.plan.hosts;
         let majority = Majority::draw(hosts, self.families, choice)?;
@@ -173,6 +172,6 @@ impl<C: Commands> PlanBuilder<'_, C> {
         for change in majority.exclude_outsiders(choice) {
             self.push(WARM_UP + 2 * MS, change);
         }
-        Some(Tactic::Majority(majority))
+        Some(majority)
     }
 }

@@ -4,11 +4,11 @@
 
 use super::aim::{Cue, Cues};
 use super::draft::{Draft, Tactic};
-use super::exchanges::{Exchange, Exchanges};
+use super::exchanges::{Exchange, Exchanges, Rounds};
 use super::faults::{Kind, any_host};
-use super::majority::Majority;
+use super::interruptions::Interruptions;
 use super::messages::message_fault;
-use super::traffic::Traffic;
+use super::traffic::{Traffic, burst_size};
 use super::trial::{Director, flight};
 use super::{MS, WARM_UP};
 use crate::names::Host;
@@ -37,7 +37,7 @@ pub(super) struct Nemesis<'a> {
     generated: &'a [ScheduledChange],
     /// The kinds of single faults to aim at cues.
     kinds: &'a [Kind],
-    exchanges: Option<Exchanges>,
+    exchanges: Option<Box<dyn Rounds>>,
     /// Whether a server that crashes by itself may be started again.
     may_restart: bool,
     has_message_faults: bool,
@@ -57,20 +57,32 @@ pub(super) struct Nemesis<'a> {
 impl<'a> Nemesis<'a> {
     pub(super) fn new(plan: &'a Plan, draft: &'a Draft, describe: Describe<'a>) -> Self {
         let choice = Choice::seed(plan.seed).on("nemesis");
-        let (kinds, majority) = match &draft.tactic {
-            Tactic::Strikes(kinds) => (&kinds[..], None),
-            Tactic::Majority(majority) => (&[][..], Some(majority)),
+        let flight = flight(plan);
+        let mut kinds = &[][..];
+        let mut exchanges: Option<Box<dyn Rounds>> = None;
+        let may_restart = match &draft.tactic {
+            Tactic::Strikes(strikes) => {
+                kinds = strikes;
+                kinds.contains(&Kind::Crash)
+            }
+            Tactic::Majority(majority) => {
+                let rounds = Exchanges::new(majority.clone(), flight, draft.scale, choice);
+                exchanges = Some(Box::new(rounds));
+                majority.may_crash()
+            }
+            Tactic::Interruptions(majority) => {
+                let rounds = Interruptions::new(majority.clone(), flight, draft.scale, choice);
+                exchanges = Some(Box::new(rounds));
+                majority.may_crash()
+            }
             Tactic::Small(_) => unreachable!("a race directs small runs"),
-        };
-        let exchanges = |majority: &Majority| {
-            Exchanges::new(majority.clone(), flight(plan), draft.scale, choice)
         };
         let mut nemesis = Self {
             plan,
             generated: &draft.plan.events,
             kinds,
-            exchanges: majority.map(exchanges),
-            may_restart: kinds.contains(&Kind::Crash) || majority.is_some_and(Majority::may_crash),
+            exchanges,
+            may_restart,
             has_message_faults: draft.has_message_faults,
             scale: draft.scale,
             traffic: Traffic::new(&draft.requests),
@@ -134,7 +146,7 @@ impl<'a> Nemesis<'a> {
         }
         let exchanges = self.exchanges.as_mut();
         if let Some(exchange) = exchanges.and_then(|rounds| rounds.react(cue, now, choice)) {
-            self.exchange(exchange, now, choice);
+            self.exchange(exchange, now);
         }
         // Each run concentrates on a few kinds of lines, so that the other steps of the protocol
         // succeed, and the same step fails several times in a row.
@@ -150,21 +162,20 @@ impl<'a> Nemesis<'a> {
     }
 
     /// Sends several requests at once, which leave a leader with entries that no majority has.
-    fn burst(&mut self, host: Host, now: u64, at: u64, choice: Choice) {
+    fn burst(&mut self, host: Host, now: u64, at: u64, count: u64) {
         if at + DRAIN * self.scale < self.plan.phases.heal.as_micros() {
-            let count = choice.on("burst").between(2, 32) as usize;
             let at = at.saturating_sub(flight(self.plan) / 2).max(now + 1);
-            self.schedule(at, Action::Requests(host, count));
+            self.schedule(at, Action::Requests(host, count as usize));
         }
     }
 
-    fn exchange(&mut self, exchange: Exchange, now: u64, choice: Choice) {
+    fn exchange(&mut self, exchange: Exchange, now: u64) {
         if exchange.end >= self.plan.phases.heal.as_micros() {
             self.exchanges = None;
             return;
         }
-        if let Some((host, at)) = exchange.burst {
-            self.burst(host, now, at, choice);
+        if let Some((host, at, count)) = exchange.burst {
+            self.burst(host, now, at, count);
         }
         for (at, change) in exchange.changes {
             self.schedule_change(at, change);
@@ -206,7 +217,7 @@ impl<'a> Nemesis<'a> {
             }
         }
         if style.on("bursts").chance(400) {
-            self.burst(victim, now, begin, choice);
+            self.burst(victim, now, begin, burst_size(choice));
         }
         for (at, change) in fault.schedule(begin..end, choice) {
             self.schedule_change(at, change);
@@ -231,7 +242,7 @@ impl Director for Nemesis<'_> {
                 self.schedule(next, Action::Tick);
                 let exchanges = self.exchanges.as_mut();
                 if let Some(exchange) = exchanges.and_then(|rounds| rounds.tick(now, choice)) {
-                    self.exchange(exchange, now, choice);
+                    self.exchange(exchange, now);
                 }
                 (any_host(self.plan.hosts, choice), 1)
             }

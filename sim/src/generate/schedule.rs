@@ -13,6 +13,8 @@ pub(super) enum Schedule {
     /// A bare majority whose members are exchanged just after state changes. Each decision then rests
     /// on a single server's memory.
     Majority,
+    /// A bare majority in which the same step is [interrupted](super::interruptions) again and again.
+    Interruptions,
     /// Rounds of long pauses and partitions, and nothing else. The others carry on, while a deposed
     /// leader keeps its stale state.
     Absences,
@@ -27,6 +29,7 @@ impl Schedule {
         match (profile, choice.on("has rounds").below(100)) {
             (Profile::Calm | Profile::Bytes, _) => Self::Scattered,
             _ if C::SMALL_RUNS > 0 && choice.on("is small").chance(200) => Self::Small,
+            _ if choice.on("interrupts").chance(120) => Self::Interruptions,
             (_, 70..) => Self::Scattered,
             (Profile::Chaos | Profile::Swarm, 55..) => Self::Absences,
             _ if choice.on("bare").chance(450) => Self::Majority,
@@ -48,7 +51,7 @@ impl Schedule {
                 families.crash |= choice.on("crashes").chance(700);
                 families.cut |= !families.crash || choice.on("partitions").chance(500);
             }
-            Self::Majority if profile == Profile::Swarm => {
+            Self::Majority | Self::Interruptions if profile == Profile::Swarm => {
                 Self::Storm.adjust(families, profile, choice);
                 families.crash |= choice.on("restarts").chance(500);
                 families.connects = true;
@@ -69,7 +72,7 @@ impl Schedule {
             }
             // The workload's own crashes could hide the rollback.
             Self::Rollback => families.crash = false,
-            Self::Storm | Self::Majority | Self::Scattered => {}
+            Self::Storm | Self::Majority | Self::Interruptions | Self::Scattered => {}
         }
     }
 }

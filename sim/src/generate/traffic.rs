@@ -13,6 +13,11 @@ const WINDOW: usize = 2;
 /// time doubles with each of the next three.
 const PATIENCE: u64 = 200 * MS;
 
+/// Draws how many requests a client sends at once to a server that is about to fail.
+pub(super) fn burst_size(choice: Choice) -> u64 {
+    choice.on("burst").between(2, 32)
+}
+
 pub(super) struct Traffic<'a> {
     /// The unsent requests, by client number.
     requests: BTreeMap<u8, VecDeque<&'a [u8]>>,

@@ -1,0 +1,78 @@
+//! Interrupts one step of a protocol again and again: whoever sends a certain kind of message leaves
+//! the [`Majority`] soon afterwards, with a backlog of requests.
+//!
+//! Some bugs need several takeovers in a row that each end at another point. So a run keeps its kind
+//! of message, and varies the delay. The backlogs make each takeover last several round trips.
+//!
+//! Evaluate any change to these probabilities with `tools/bench/detection.py`.
+
+use super::aim::Cue;
+use super::exchanges::{Exchange, Rounds};
+use super::majority::Majority;
+use super::{MS, WARM_UP};
+use crate::names::Host;
+use crate::random::Choice;
+
+/// Times are in microseconds.
+pub(super) struct Interruptions {
+    majority: Majority,
+    /// The longest time that a message travels.
+    flight: u64,
+    /// The factor for all times that depend on the protocol's timeouts.
+    scale: u64,
+    /// Ranks the kinds of messages.
+    preference: Choice,
+    /// The preferred kind among those that the run has shown so far.
+    awaited: Option<u64>,
+    /// When the previous exchange is over.
+    begin: u64,
+    /// When the exchange happens even without a cue.
+    deadline: u64,
+}
+
+impl Interruptions {
+    pub(super) fn new(majority: Majority, flight: u64, scale: u64, choice: Choice) -> Self {
+        let begin = WARM_UP + 3 * MS * scale;
+        Self {
+            majority,
+            flight,
+            scale,
+            preference: choice.on("preference"),
+            awaited: None,
+            begin,
+            deadline: begin + 300 * MS * scale,
+        }
+    }
+
+    fn interrupt(&mut self, leaver: Host, now: u64, choice: Choice) -> Exchange {
+        // From before its message arrives until several round trips later.
+        let longest = (self.flight << choice.on("timing").below(5)) / 2;
+        let at = now + 1 + choice.on("delay").between(longest / 2, longest);
+        let patience = choice.on("patience").between(300 * MS, 600 * MS);
+        self.begin = at + 1;
+        self.deadline = self.begin + self.scale * (patience + self.majority.delay(choice));
+        let changes = self.majority.exchange(leaver, choice).into_iter();
+        Exchange {
+            changes: changes.map(|change| (at, change)).collect(),
+            end: at,
+            burst: Some((leaver, at, choice.on("burst").between(24, 64))),
+        }
+    }
+}
+
+impl Rounds for Interruptions {
+    fn react(&mut self, cue: &Cue, now: u64, choice: Choice) -> Option<Exchange> {
+        if cue.receiver.is_none() || !self.majority.members().contains(&cue.sender) {
+            return None;
+        }
+        let kinds = self.awaited.into_iter().chain([cue.kind]);
+        self.awaited = kinds.min_by_key(|kind| self.preference.at(*kind).bits());
+        let is_due = self.awaited == Some(cue.kind) && now >= self.begin;
+        is_due.then(|| self.interrupt(cue.sender, now, choice))
+    }
+
+    fn tick(&mut self, now: u64, choice: Choice) -> Option<Exchange> {
+        let &anyone = choice.on("member").pick(self.majority.members())?;
+        (now >= self.deadline).then(|| self.interrupt(anyone, now, choice))
+    }
+}
