@@ -3,6 +3,7 @@
 //!
 //! Some bugs need several takeovers in a row that each end at another point. So a run keeps its kind
 //! of message, and varies the delay. The backlogs make each takeover last several round trips.
+//! In some runs the sender restarts instead, and the receiver leaves once it has relied on the message.
 //!
 //! Evaluate any change to these probabilities with `tools/bench/detection.py`.
 
@@ -11,6 +12,7 @@ use super::exchanges::{Exchange, Rounds};
 use super::majority::Majority;
 use super::{MS, WARM_UP};
 use crate::names::Host;
+use crate::plan::{Change, CrashMode, DiskFault};
 use crate::random::Choice;
 
 /// Times are in microseconds.
@@ -22,6 +24,8 @@ pub(super) struct Interruptions {
     scale: u64,
     /// Ranks the kinds of messages.
     preference: Choice,
+    /// Whether the sender restarts, instead of leaving.
+    bounces: bool,
     /// The preferred kind among those that the run has shown so far.
     awaited: Option<u64>,
     /// When the previous exchange is over.
@@ -34,6 +38,7 @@ impl Interruptions {
     pub(super) fn new(majority: Majority, flight: u64, scale: u64, choice: Choice) -> Self {
         let begin = WARM_UP + 3 * MS * scale;
         Self {
+            bounces: majority.may_crash() && choice.on("bounces").chance(300),
             majority,
             flight,
             scale,
@@ -48,6 +53,28 @@ impl Interruptions {
         // From before its message arrives until several round trips later.
         let longest = (self.flight << choice.on("timing").below(5)) / 2;
         let at = now + 1 + choice.on("delay").between(longest / 2, longest);
+        Exchange {
+            burst: Some((leaver, at, choice.on("burst").between(24, 64))),
+            ..self.exchange(leaver, at, choice)
+        }
+    }
+
+    fn bounce(&mut self, sender: Host, receiver: Host, now: u64, choice: Choice) -> Exchange {
+        let at = now + 1 + self.flight;
+        let mut exchange = self.exchange(receiver, at, choice);
+        // After any other kind of crash, the message might not arrive.
+        let mut changes = vec![(now + 1, Change::Kill(sender, CrashMode::Fin))];
+        if choice.on("power").chance(500) {
+            changes.push((now + 1, Change::Disk(sender, DiskFault::PowerCut)));
+        }
+        if self.majority.should_run(sender) {
+            changes.push((at, Change::Start(sender)));
+        }
+        exchange.changes.extend(changes);
+        exchange
+    }
+
+    fn exchange(&mut self, leaver: Host, at: u64, choice: Choice) -> Exchange {
         let patience = choice.on("patience").between(300 * MS, 600 * MS);
         self.begin = at + 1;
         self.deadline = self.begin + self.scale * (patience + self.majority.delay(choice));
@@ -55,20 +82,28 @@ impl Interruptions {
         Exchange {
             changes: changes.map(|change| (at, change)).collect(),
             end: at,
-            burst: Some((leaver, at, choice.on("burst").between(24, 64))),
+            burst: None,
         }
     }
 }
 
 impl Rounds for Interruptions {
     fn react(&mut self, cue: &Cue, now: u64, choice: Choice) -> Option<Exchange> {
-        if cue.receiver.is_none() || !self.majority.members().contains(&cue.sender) {
+        let receiver = cue.receiver?;
+        let members = self.majority.members();
+        if !members.contains(&cue.sender) {
             return None;
         }
         let kinds = self.awaited.into_iter().chain([cue.kind]);
         self.awaited = kinds.min_by_key(|kind| self.preference.at(*kind).bits());
         let is_due = self.awaited == Some(cue.kind) && now >= self.begin;
-        is_due.then(|| self.interrupt(cue.sender, now, choice))
+        if !is_due {
+            None
+        } else if self.bounces && members.contains(&receiver) {
+            Some(self.bounce(cue.sender, receiver, now, choice))
+        } else {
+            Some(self.interrupt(cue.sender, now, choice))
+        }
     }
 
     fn tick(&mut self, now: u64, choice: Choice) -> Option<Exchange> {

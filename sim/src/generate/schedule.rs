@@ -29,7 +29,7 @@ impl Schedule {
         match (profile, choice.on("has rounds").below(100)) {
             (Profile::Calm | Profile::Bytes, _) => Self::Scattered,
             _ if C::SMALL_RUNS > 0 && choice.on("is small").chance(200) => Self::Small,
-            _ if choice.on("interrupts").chance(120) => Self::Interruptions,
+            _ if choice.on("interrupts").chance(150) => Self::Interruptions,
             (_, 70..) => Self::Scattered,
             (Profile::Chaos | Profile::Swarm, 55..) => Self::Absences,
             _ if choice.on("bare").chance(450) => Self::Majority,
