@@ -191,5 +191,6 @@ STEPS = [
          "tests/lab/marking.py right --seeds 5 --graders 4 --jobs 10; tests/lab/marking.py pinned --graders 8; "
          "tests/lab/marking.py saved --graders 4; tests/lab/marking.py proxied --seeds 2 --graders 5",
          needs="build", packages="iproute2"),
+    Step("differential", RELEASE, ALONE, "tests/lab/differential.py", needs="build", packages="iproute2"),
     Step("strict", RELEASE, ALONE, ".ci/strict", needs="build suites-build earlier-releases", packages=TEST_TOOLS),
 ]

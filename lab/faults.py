@@ -192,6 +192,8 @@ def hold(master, command):
     pair = directions(master, command)[0]
     if pair in master.relays.strikes.holds:
         raise LabError(b"Master or testcase error!", "the link from %d to %d is held already" % pair)
+    if master.pacer:
+        master.pacer.before_hold([server.pid for server in master.awake()], master.deadline)
     with master.signals:
         master.relays.hold(pair, command.after)
     check_links(master)

@@ -8,7 +8,7 @@ import tempfile
 import threading
 
 from chatroom_lab import pacing, replay_command
-from chatroom_lab.checks import FAULTS, header
+from chatroom_lab.checks import FAULTS, LAB_FAULTS, header
 from chatroom_lab.checks.generators import generate
 from chatroom_lab.checks.shrink import REPEATS, SHORT, Shrinker
 from chatroom_lab.grader_addresses import Addresses
@@ -55,7 +55,7 @@ def possible_faults(options):   # type: (Namespace) -> list[str]
     if options.submission or succeeds("from chatroom_lab import socket_table; socket_table.check_support()"):
         return list(FAULTS)
     print_text("grading.py: without the sock_diag of Linux no link can be cut or held, so the scripts are those of"
-               " --faults %s" % ",".join(OTHER_FAULTS), 2)
+               " --faults %s" % ",".join(kind for kind in OTHER_FAULTS if kind in LAB_FAULTS[options.lab]), 2)
     return OTHER_FAULTS
 
 
@@ -72,7 +72,16 @@ def write_scripts(kept, options):   # type: (str, Namespace) -> list[str]
     """Makes a folder of the scripts the folder of the cases. Returns their names."""
     options.dir = os.path.join(kept, FOLDER, options.lab)
     faults = options.faults or possible_faults(options)
-    return [write_script(options.dir, seed, faults, options) for seed in options.seeds]
+    names = [write_script(options.dir, seed, faults, options) for seed in options.seeds]
+    for kind in options.faults or ():
+        if not any(has_fault(os.path.join(options.dir, name + ".input"), kind) for name in names):
+            print_text("grading.py: warning: none of these scripts has the fault %s: run more seeds" % kind, 2)
+    return names
+
+
+def has_fault(path, kind):      # type: (str, str) -> bool
+    with open(path) as script:
+        return any(word.startswith(kind) for line in script for word in line.split()[:2])
 
 
 def write_without_link_faults(name, options):   # type: (str, Namespace) -> str

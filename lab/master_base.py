@@ -33,6 +33,7 @@ class Master(object):
     lists_peers = True              # `alive` lists the servers that a server is linked with
     lists_addresses = True          # servers get the address book
     connect_after = CONNECT_AFTER
+    paces_counts = True             # see counting.py
     without_relays = ""             # ends the error of a machine that allows none
 
     def __init__(self, options, signals):
@@ -57,6 +58,7 @@ class Master(object):
         self.lost = set()       # ids of servers that have ended by themselves, and were not started again
         self.delivered_at = 0   # when the last broadcast of others' servers must have arrived
         self.relays = None      # they carry the servers' links, if those can be cut
+        self.pacer = None
         self.book = address_book.AddressBook(self.host, self.base_port(), options.ports, options.id_limit)
         self.strangers = []     # connections that stay open
         self.prompt = ""        # the prompt that is shown to a person
@@ -173,6 +175,9 @@ class Master(object):
         try:
             from chatroom_lab import links
             self.relays = links.make_relays(self)
+            if self.paces_counts:
+                from chatroom_lab import counting
+                self.pacer = counting.Pacer(self.relays)
         except (OSError, IOError) as error:
             if self.options.cuts is OPTIONAL:
                 return
@@ -181,6 +186,8 @@ class Master(object):
             self.fail(why, "this needs Linux, and root or unprivileged user namespaces" + self.without_relays)
 
     def note_request(self, adds_server=False):
+        if self.pacer:
+            self.pacer.before_request([server.pid for server in self.awake()], self.deadline)
         for server in self.servers.values():
             if server.file_tripwire:
                 from chatroom_lab import faults

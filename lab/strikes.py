@@ -13,6 +13,8 @@ from chatroom_lab.master_waits import now
 BUSY = 0.5      # for so many seconds after a request, messages are taken for its work
 MEMORY = 12     # how many seconds with other messages are kept
 STEADY = 0.8    # the share of the steadiest kind's seconds in which a heartbeat occurs
+LEARNING = 2.5  # how long the master waits at most for a new grid's heartbeats to show
+SENDING = 0.05  # how long a server may take to send what a request causes
 SAMPLES = 256   # how many kinds are kept for a second, and how many of its latest messages for a server
 
 
@@ -22,6 +24,11 @@ def kind_of(message):   # type: (bytes) -> bytes
     if re.search(br"[^\s -~]", begin):
         return str(len(message)).encode("ascii")
     return re.sub(br"[-.0-9\s]", b"", begin)[:64]
+
+
+def unit_of(message):   # type: (bytes) -> bytes
+    """Returns the part that a message repeats. Heartbeats that had to wait are read together."""
+    return message[:(message + message).find(message, 1)]
 
 
 class Countdown(object):
@@ -52,20 +59,31 @@ class Strikes(object):
         self.holds = {}     # type: dict[tuple[int, int], Countdown]  # by (from, to)
         self.idle_at = 0.0
         self.second = -1
+        self.is_learning = False    # holds do not count yet, since the heartbeats are unknown
         self.idle_kinds = collections.deque(maxlen=MEMORY)      # type: collections.deque[set[bytes]]  # by second
         self.latest = {}    # type: dict[int, collections.deque[tuple[bytes, int]]]  # kinds and sizes, by sender
 
     def note_request(self):     # type: () -> None
         self.idle_at = now() + BUSY
         for (sender, _), countdown in self.holds.items():
-            countdown.begin(self.heartbeats(sender))
+            if not self.is_learning:
+                countdown.begin(self.heartbeats(sender))
         for sender, countdown in self.kills.items():
             countdown.begin(self.heartbeats(sender))
 
     def heartbeats(self, sender):   # type: (int) -> set[int]
         seconds = collections.Counter(kind for kinds in self.idle_kinds for kind in kinds)
         least = max([2.0] + [STEADY * count for count in seconds.values()])
-        return {size for kind, size in self.latest.get(sender, ()) if seconds[kind] >= least}
+        # A server that is about to start will beat like the others.
+        samples = [self.latest[sender]] if sender in self.latest else self.latest.values()
+        return {size for latest in samples for kind, size in latest if seconds[kind] >= least}
+
+    def is_counting(self):      # type: () -> bool
+        return any(each.left for each in list(self.holds.values()) + list(self.kills.values()))
+
+    def sent_at(self):      # type: () -> float
+        """Returns when the servers have sent what the last request has caused."""
+        return self.idle_at - BUSY + SENDING
 
     def is_held(self, pair):    # type: (tuple[int, int]) -> bool
         return pair in self.holds and not self.holds[pair].left
@@ -76,7 +94,9 @@ class Strikes(object):
         if sender in self.kills:
             self.kills[sender].count(size)
         if pair in self.holds:
-            self.holds[pair].count(size)
+            hold = self.holds[pair]
+            if hold.left and len(unit_of(message)) not in (hold.ignored or ()):
+                hold.count(size)
         kind = kind_of(message)
         self.latest.setdefault(sender, collections.deque(maxlen=SAMPLES)).append((kind, size))
         if now() >= self.idle_at:

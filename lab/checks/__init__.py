@@ -12,6 +12,9 @@ import re
 LABS = ("chain", "chat", "commit", "paxos")
 # The kinds of faults. Each is the beginning of its commands' names, so `crash` includes the crash points.
 FAULTS = ("crash", "kill", "pause", "cut", "hold", "stranger")
+# The kinds that each lab's assignment allows.
+LAB_FAULTS = {"chain": ("crash", "kill", "hold"), "chat": FAULTS, "commit": ("crash", "kill"),
+              "paxos": ("crash", "kill", "pause", "cut", "hold")}
 
 
 def header(lab):    # type: (str) -> str

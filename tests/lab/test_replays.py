@@ -16,6 +16,8 @@ import grading
 import replay_command
 import submissions
 import texts
+from checks import FAULTS, LAB_FAULTS
+from checks.generators import generate
 from test_submissions import needs_sandbox
 
 SCRIPT = "# check: chat\n0 start 1 10000\n0 alive\n"
@@ -106,6 +108,17 @@ class WithoutRelays(Bench):
             self.assertEqual(said.count(b"no link can be cut"), warnings, said)
             with open(self.path("test_output", "generated", "chat", "seed-0.input")) as script:
                 self.assertEqual(script.read().split()[-1], kinds)
+
+
+class ChosenFaults(Bench):
+    def test_a_lab_takes_exactly_the_kinds_that_its_scripts_have(self):
+        for lab, kinds in LAB_FAULTS.items():
+            for kind in FAULTS:
+                lines = [line for seed in range(10) for line in generate(lab, seed, faults=[kind])]
+                is_drawn = any(word.startswith(kind) for line in lines for word in line.split()[:2])
+                self.assertEqual(is_drawn, kind in kinds, (lab, kind))
+        said = self.run_tool("grading.py", ["--lab=commit", "--seeds=1", "--faults=crash,cut"])[2]
+        self.assertIn(b"--faults cut: the lab commit has no such fault: expected some of crash,kill", said)
 
 
 class Commands(unittest.TestCase):

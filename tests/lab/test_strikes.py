@@ -224,6 +224,25 @@ class Counting(unittest.TestCase):
                 counter.note_message((0, 1), b"\0" * sizes[-1])
             self.assertEqual((sizes.count(work), sizes[-1]), (after, work))
 
+    def test_a_hold_counts_neither_unknown_heartbeats_nor_several_at_once(self):
+        self.addCleanup(setattr, strikes, "now", strikes.now)
+        time = [0.0]
+        strikes.now = lambda: time[0]
+        counter = strikes.Strikes()
+        counter.is_learning = True
+        counter.holds[0, 1] = strikes.Countdown(1)
+        counter.note_request()
+        for _ in range(12):
+            time[0] += 0.25
+            counter.note_message((0, 1), b"ping 0\n")
+        counter.is_learning = False
+        counter.note_request()
+        for count in range(1, 5):
+            counter.note_message((0, 1), b"ping 0\n" * count)
+        self.assertFalse(counter.is_held((0, 1)))
+        counter.note_message((0, 1), b"ping 0\nchat 0 a\n")
+        self.assertTrue(counter.is_held((0, 1)))
+
     def test_a_retry_is_no_heartbeat_and_a_heartbeat_may_grow(self):
         self.addCleanup(setattr, strikes, "now", strikes.now)
         time = [0.0]
@@ -284,7 +303,7 @@ class Scripts(Bench):
         status, out, err = self.master(b"0 start 1 10000\n0 kill after 1\n0 kill\n0 start 1 10001\n0 alive\n")
         self.assertEqual((status, out), (0, b"alive 0\n"), err)
         self.assertIn(b"server 0 runs until `0 kill`", err)
-        self.assertIn(b"--faults crash,kill,pause", self.master(b"# check: paxos\n0 start 2 10000\n0 hold 1\n", ["--ports=fixed"])[2])
+        self.assertIn(b"--faults crash,kill`", self.master(b"# check: paxos\n0 start 2 10000\n0 hold 1\n", ["--ports=fixed"])[2])
 
     def test_without_namespaces_the_chain_is_checked_without_its_holds(self):
         self.change("lab/namespaces.py", "getattr(LIBC, name, None)", "None")

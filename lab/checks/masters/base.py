@@ -43,7 +43,8 @@ class Uncheckable(LabError):
 class Checked(Master):
     """What the four labs share."""
 
-    without_relays = "; the grader's `--faults crash,kill,pause` writes scripts that run here"
+    paces_counts = False
+    without_relays = "; the grader's `--faults crash,kill` writes scripts that run here"
 
     def __init__(self, options, signals, checker):  # type: (Namespace, Signals, Checker) -> None
         super(Checked, self).__init__(options, signals)

@@ -43,6 +43,10 @@ fn faults_act_as_on_real_servers() {
             "alive 1,2; alive 0,1,2",
         ),
         (
+            "0 hold 1; 1 crash; 1 start 3 10001; sleep 300; 0 alive; 1 alive; 0 release 1",
+            "alive 0,1,2; alive 1,2",
+        ),
+        (
             "0 hold 1 after 1; 0 broadcast a; sleep 20; 0 broadcast b; sleep 100; 1 get; 2 get",
             "messages a; messages a,b",
         ),

@@ -144,6 +144,13 @@ impl Run<'_> {
         self.links[link].host(1).unwrap_or(Host(0)).index()
     }
 
+    /// Returns whether the first packet of a dial, or its answer, is lost if this side sends it. The
+    /// last packet always waits for a clog, so the listener learns of the link only afterwards.
+    fn stops_dial(&self, link: usize, side: usize) -> bool {
+        let direction = self.direction(link, side);
+        direction.is_some_and(|way| way.cut || way.clogged && !self.plan.clogs_pass_dials())
+    }
+
     /// Schedules a retry of a lost packet, or gives up.
     fn retry(&mut self, link: usize, packet: Kind) {
         let at = self.at(link, 0);
@@ -169,7 +176,7 @@ impl Run<'_> {
         let full = self.hosts[host].listener(listener).queue.len() >= net.backlog as usize;
         let up = self.hosts[host].up;
         let silent = self.hosts[host].silent || connects == Connects::Hang || (up && full);
-        if self.blocked(link, 0) || silent {
+        if self.stops_dial(link, 0) || silent {
             self.retry(link, Kind::Syn(at));
         } else if connects == Connects::Refused || !up {
             let arrival = self.arrival(link, 1);
@@ -189,7 +196,7 @@ impl Run<'_> {
         if self.links[link].sides[0].dialled == Some(false) {
             return Ok(());
         }
-        if self.blocked(link, 1) {
+        if self.stops_dial(link, 1) {
             self.retry(link, Kind::SynAck(at));
             return Ok(());
         }
@@ -248,7 +255,7 @@ impl Run<'_> {
         if held.sides[0].state != State::Waiting {
             return Ok(());
         }
-        if held.tries <= TRIES && self.blocked(link, 1) {
+        if held.tries <= TRIES && self.stops_dial(link, 1) {
             self.retry(link, Kind::Syn(at));
             return Ok(());
         }

@@ -33,7 +33,10 @@ const DEFAULT_INVARIANT_INTERVAL: u64 = 17;
 pub(crate) const MOST_DOWN_NOTE: &str = "most-down";
 /// The key of the note that sets [`Plan::split_batches`].
 pub(crate) const SPLIT_BATCHES_NOTE: &str = "split-batches";
-pub(super) const NUMERIC_NOTES: [&str; 4] = [
+/// The key of the note that sets [`Plan::clogs_pass_dials`].
+const CLOGS_PASS_DIALS_NOTE: &str = "clogs-pass-dials";
+pub(super) const NUMERIC_NOTES: [&str; 5] = [
+    CLOGS_PASS_DIALS_NOTE,
     FLOOD_LIMIT_NOTE,
     INVARIANT_INTERVAL_NOTE,
     MOST_DOWN_NOTE,
@@ -122,6 +125,12 @@ impl Plan {
     /// Returns how many of 1000 crashes during a write find that it had only some of the records.
     pub(crate) fn split_batches(&self) -> u64 {
         self.number(SPLIT_BATCHES_NOTE).unwrap_or(0)
+    }
+
+    /// Returns whether a dial succeeds although a direction is clogged.
+    pub(crate) fn clogs_pass_dials(&self) -> bool {
+        self.number(CLOGS_PASS_DIALS_NOTE)
+            .is_some_and(|is_on| is_on > 0)
     }
 
     /// Checks everything but the single events. `line_of` gives the line of a setting, for errors.

@@ -260,6 +260,8 @@ fn execute(
     plan.net.split = u32::try_from(draw("split", 0, 1000)).unwrap_or(0);
     // The master's relays pass on at once what a cut has kept back.
     plan.net.resend = PAUSE;
+    // They also accept a connection over a link that is held.
+    plan.notes.insert("clogs-pass-dials".into(), "1".into());
     let net = &plan.net;
     let hosts = usize::from(MAX_HOSTS);
     let sizes: Rc<[Cell<u16>]> = (0..hosts).map(|_| Cell::new(MAX_HOSTS)).collect();
@@ -498,7 +500,7 @@ impl Master<'_> {
     }
 
     fn broadcast(&mut self, id: u64, text: &[u8]) -> Result<(), Mistake> {
-        self.faults.begin_counting();
+        self.begin_counting();
         let id = self.find_awake(id)?;
         self.unanswered.insert(id, self.line);
         self.say_counted(id, &[b"broadcast ", text].concat());
@@ -506,7 +508,7 @@ impl Master<'_> {
     }
 
     fn start(&mut self, id: u64, size: u64, port: u64) -> Result<(), Mistake> {
-        self.faults.begin_counting();
+        self.begin_counting();
         if size > MAX_SERVERS.into() {
             return Err(Mistake::new(
                 IMPOSSIBLE,

@@ -26,6 +26,8 @@ pub(super) const STRANGER: u8 = FLOOD + 1;
 #[derive(Default)]
 pub(super) struct Faults {
     paused: BTreeSet<u16>,
+    /// Whether two servers have been awake at a request or a hold.
+    has_had_peers: bool,
     cuts: BTreeSet<(u16, u16)>,
     /// Includes the holds that still wait for their countdown.
     holds: BTreeSet<(u16, u16)>,
@@ -67,13 +69,6 @@ fn require(holds: bool, expected: &'static str) -> Result<(), Mistake> {
 }
 
 impl Faults {
-    /// Notes a request, from which on messages count.
-    pub(super) fn begin_counting(&mut self) {
-        for countdown in self.countdowns.values_mut() {
-            countdown.has_begun = true;
-        }
-    }
-
     /// Returns how much time may pass between two calls of [`Master::strike`], if that matters.
     pub(super) fn tick(&self) -> Option<Duration> {
         self.countdowns
@@ -95,6 +90,15 @@ impl Faults {
 }
 
 impl Master<'_> {
+    /// Notes a request, from which on messages count. A hold counts only once two servers have run
+    /// together, because master.py must have seen their heartbeats.
+    pub(super) fn begin_counting(&mut self) {
+        self.faults.has_had_peers |= self.awake().len() > 1;
+        for ((_, to), countdown) in &mut self.faults.countdowns {
+            countdown.has_begun |= to.is_none() || self.faults.has_had_peers;
+        }
+    }
+
     /// Applies a fault, and waits for the servers to notice it if master.py does.
     pub(super) fn inject(&mut self, id: u64, fault: Fault<'_>) -> Result<(), Mistake> {
         // On a loopback network, what was sent before a fault has arrived.
@@ -155,6 +159,7 @@ impl Master<'_> {
                     self.faults.holds.insert(pair),
                     "a link that is not held yet",
                 )?;
+                self.faults.has_had_peers |= self.awake().len() > 1;
                 match after {
                     0 => self.apply(Change::Clog(direction(pair, false))),
                     _ => self.faults.count_down(pair.0, Some(pair.1), after),

@@ -1,0 +1,33 @@
+"""Paces a script so that `hold` and `after N` strike at the same message in every run. Python 2.7 and 3.
+
+Checked scripts do without that: their verdicts depend on no count, and their holds must stay short.
+"""
+from chatroom_lab import strikes
+from chatroom_lab.master_waits import now, pause, poll
+
+MYPY = False
+if MYPY:
+    from chatroom_lab.relays import BaseRelays
+
+
+class Pacer(object):
+    def __init__(self, relays):     # type: (BaseRelays) -> None
+        self.relays = relays
+        relays.strikes.is_learning = True
+
+    def before_request(self, awake, deadline):      # type: (list[int], float) -> None
+        """Keeps the messages of two requests apart, since a server may write them at once."""
+        if self.relays.strikes.is_counting():
+            self.before_hold(awake, deadline)
+
+    def before_hold(self, awake, deadline):     # type: (list[int], float) -> None
+        """Lets the last request's messages pass. The first time, also waits until the heartbeats are known."""
+        counter = self.relays.strikes
+        pause(min(counter.sent_at(), deadline) - now())
+        if counter.is_learning and len(awake) > 1:
+            poll(lambda: self.knows_heartbeats(awake), min(now() + strikes.LEARNING, deadline))
+            counter.is_learning = False
+
+    def knows_heartbeats(self, senders):    # type: (list[int]) -> bool
+        with self.relays.lock:
+            return all(self.relays.strikes.heartbeats(sender) for sender in senders)
