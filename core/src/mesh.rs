@@ -35,6 +35,9 @@ use alloc::vec::Vec;
 use chatroom_machine::{ApiMisuse, Conn, Disconnect, Incoming};
 use chatroom_machine::{Duration, Instant};
 
+/// The number of this release.
+pub(crate) const RELEASE: &str = env!("CARGO_PKG_VERSION");
+
 /// A change that the mesh reports to the node, in the order in which it happened.
 #[derive(Clone, Copy, Debug, Hash)]
 pub(crate) enum Report {
@@ -232,7 +235,7 @@ impl Mesh {
             resumes: wire_options.resumes && config.incarnation != 0,
             word: wire_options.word,
             bytes: wire_options.bytes,
-            release: env!("CARGO_PKG_VERSION"),
+            release: RELEASE,
             messages: wire_options.version,
             mixes_sizes_since: wire_options.mixes_sizes_since,
             announces_limits: true,

@@ -95,6 +95,15 @@ pub trait Protocol: Sized {
     /// the peer's version understands: see [`peer_version`](Self::peer_version).
     const VERSION: u32 = 0;
 
+    /// Returns what [`VERSION`](Self::VERSION) was in an earlier `release` of this library, whose
+    /// recordings must still replay.
+    #[doc(hidden)]
+    #[must_use]
+    fn version_in(release: &str) -> u32 {
+        let _ = release;
+        Self::VERSION
+    }
+
     /// Whether a session resumes after its link breaks, provided that neither server has restarted.
     /// Every [broadcast](Context::broadcast) then arrives exactly once, as long as the sender
     /// retains it ([`Limits::lag`]); otherwise [`lost`](Self::lost) reports how many are missing.

@@ -1,6 +1,7 @@
 //! Conditions that need an operator's attention.
 
 use alloc::boxed::Box;
+use alloc::sync::Arc;
 use chatroom_machine::Duration;
 use core::fmt;
 
@@ -47,6 +48,11 @@ pub enum Warning {
         /// The quota in bytes.
         quota: usize,
     },
+    /// A condition that only the protocol knows.
+    Other {
+        /// What has happened, and what to do about it.
+        text: Arc<str>,
+    },
 }
 
 impl fmt::Display for Warning {
@@ -78,6 +84,7 @@ impl fmt::Display for Warning {
             Self::DiskRefusesWrites => f.write_str(
                 "writes are refused for lack of disk space: delete data, or enlarge the disks",
             ),
+            Self::Other { text } => f.write_str(text),
             Self::DiskStalled => {
                 f.write_str("the disk has stored nothing for longer than the suspicion timeout")
             }

@@ -64,7 +64,7 @@ fn replay_one<P: Protocol>(
             let messages = if reserved::has_agents(header) {
                 of_agents
             } else {
-                P::VERSION
+                P::version_in(release)
             };
             server = server.with_release(release, messages);
         }

@@ -16,6 +16,7 @@ pub use options::ServiceList;
 use crate::config::{Config, ConfigError, Limits};
 use crate::counters::{NamedGauge, ProtocolGauge};
 use crate::event::CloseReason;
+use crate::mesh::RELEASE;
 use crate::node::{Hosted, LINKS, MASTERS, Node};
 use crate::protocol::{ClientCall, Context, Protocol, Receipt};
 use crate::service_event::ServiceEvent;
@@ -322,7 +323,10 @@ impl Services {
             config.incarnation += service.restarts;
         }
         // This cannot fail, because the same configuration was valid at the first start.
-        if let Ok(node) = config.protocol.node(index, &config, service.restarts) {
+        if let Ok(node) = config
+            .protocol
+            .node(index, &config, service.restarts, cx.mesh.release)
+        {
             service.node = node;
             service.ended = None;
             service.accepts = [true; 2];
@@ -398,7 +402,7 @@ impl Protocol for Services {
         let mut services = Vec::new();
         let mut refusal = None;
         for (index, name) in config.protocol.names().enumerate() {
-            match config.protocol.node(index, config, 0) {
+            match config.protocol.node(index, config, 0, RELEASE) {
                 Ok(node) => services.push(Service {
                     name: Arc::clone(name),
                     node,
@@ -456,7 +460,14 @@ impl Protocol for Services {
     }
 
     fn start(&mut self, cx: &mut Cx<'_>) {
+        let release = cx.mesh.release;
         for index in 0..self.services.len() {
+            // The host learns only after its creation that it replays an earlier release.
+            if release != RELEASE
+                && let Ok(node) = self.config.protocol.node(index, &self.config, 0, release)
+            {
+                self.services[index].node = node;
+            }
             self.start_service(cx, index);
         }
     }

@@ -177,7 +177,7 @@ impl<R: Rules> Commit<R> {
         }
     }
 
-    /// Does the work that takes priority over a new round: forwarding, admitting servers, or
+    /// Does the work that takes priority over a new round: forwarding, merging, admitting servers, or
     /// handing over the coordinator role. Returns whether this server should start a round now.
     fn may_begin_round(&mut self, cx: &mut Cx<'_>) -> bool {
         if self.mode != Mode::Member || self.work.is_some() || self.crashing {
@@ -200,7 +200,9 @@ impl<R: Rules> Commit<R> {
                 }
                 false
             }
-            Some(_) => !(self.admit(cx) || self.resign(cx) || self.requests.is_empty()),
+            Some(_) => {
+                !(self.merge(cx) || self.admit(cx) || self.resign(cx) || self.requests.is_empty())
+            }
             None => false,
         }
     }
@@ -263,6 +265,23 @@ impl<R: Rules> Commit<R> {
         self.begin_step(cx, Step::Votes);
     }
 
+    /// Begins a round that has no clients and no votes, and so commits unless this server fails.
+    pub(crate) fn begin_unvoted_round(&mut self, cx: &mut Cx<'_>, rank: Rank, ops: Vec<Op>) {
+        let seq = self.ledger.report.next_seq();
+        let term = rank.term;
+        let round = Round {
+            txn: Txn { seq, term },
+            ops: Arc::new(ops.into_iter().map(|op| (op, true)).collect()),
+        };
+        self.start_reconciliation(Kind::Round, rank, self.members.clone(), BTreeMap::new());
+        let pending = PendingRound {
+            round,
+            participants: Servers::default(),
+            committable: true,
+        };
+        self.prepare(cx, pending);
+    }
+
     /// Returns the first slot to which a newly armed coordinator crash applies: the one after the
     /// round that this server is coordinating. Otherwise returns 0, since the server may still take
     /// over the current round.
@@ -286,7 +305,8 @@ impl<R: Rules> Commit<R> {
             return;
         };
         let rank = work.rank;
-        let normal = work.kind == Kind::Round;
+        // Only those that have voted know the round.
+        let normal = !work.txns.is_empty();
         let mut others = work.servers.without(self.id);
         let report = self.ledger.report.clone();
         let (message, partly) = match (step, report) {

@@ -28,7 +28,10 @@ impl<R: Rules> Commit<R> {
         rank: Rank,
         last: Option<Round>,
     ) {
-        if self.is_donor(from, rank) || self.accepts_coordinator(cx, from, rank) {
+        if self.is_donor(from, rank)
+            || self.merges_from(from, rank)
+            || self.accepts_coordinator(cx, from, rank)
+        {
             self.incoming = Some(Incoming {
                 from,
                 rank,
@@ -70,6 +73,9 @@ impl<R: Rules> Commit<R> {
         let Some(Incoming { last, playlist, .. }) = self.incoming.take_if(ours) else {
             return;
         };
+        if self.merges_from(from, rank) {
+            return self.handle_donation(cx, from, last.as_ref(), playlist);
+        }
         let donor = self.is_donor(from, rank);
         if !donor && !self.accepts_coordinator(cx, from, rank) {
             return;
@@ -77,6 +83,10 @@ impl<R: Rules> Commit<R> {
         if self.mode != Mode::Member
             && let Some(status) = self.statuses.get(&from).cloned()
         {
+            if !donor && self.awaits_merge(cx, from, status.grid) {
+                // The admission rests on an outdated status.
+                return self.when_durable(cx, Deferred::SendStatus(Some(from)));
+            }
             self.remember_group(cx, &status);
         }
         self.ledger.store_state(cx, last.clone(), &playlist);

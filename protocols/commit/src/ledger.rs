@@ -7,6 +7,7 @@
 //!   so a recovering server would forget its promise.
 //! - `commit`, `abort`: a decision.
 //! - `up`: the servers known to be up, from which recovery determines the last to fail.
+//! - `merged`: a group whose playlist has become part of another's, and the rank up to which it has.
 //! - `state`: the whole playlist, which replaces all earlier records.
 
 use crate::CommitEvent;
@@ -16,6 +17,7 @@ use crate::round::{Report, Round};
 use crate::servers::Servers;
 use crate::transaction::{Rank, Txn};
 use crate::words::Words;
+use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec;
@@ -32,8 +34,10 @@ pub(crate) struct Ledger {
     pub(crate) up: Servers,
     /// The rank at which `up` was stored; `None` if this server has never stored a membership.
     pub(crate) up_as_of: Option<Rank>,
-    /// Identifies the group to which `up` belongs, by the rank at which that group was formed.
+    /// Identifies the group to which `up` belongs, by the term in which it was formed and a number.
     pub(crate) grid: Option<Rank>,
+    /// The groups that have been [merged](crate::merge), each with its highest rank at that time.
+    pub(crate) merged: BTreeMap<Rank, Rank>,
     /// The highest rank that this server knows.
     pub(crate) rank: Option<Rank>,
     pub(crate) journal: Journal,
@@ -73,6 +77,7 @@ impl Ledger {
                 self.grid = Some(w.rank()?);
                 self.rank = self.rank.max(self.up_as_of);
             }
+            "merged" => _ = self.merged.insert(w.rank()?, w.rank()?),
             "state" => {
                 let last = w.maybe(Words::round)?;
                 last.iter().for_each(|last| self.learn_term(last.txn));
@@ -101,6 +106,21 @@ impl Ledger {
         self.up = up;
     }
 
+    /// Returns whether all that a group had decided by the rank `as_of` has been merged.
+    pub(crate) fn is_merged(&self, group: Option<Rank>, as_of: Option<Rank>) -> bool {
+        group.and_then(|group| self.merged.get(&group).copied()) >= as_of
+    }
+
+    pub(crate) fn store_merged(
+        &mut self,
+        cx: &mut Context<'_, CommitEvent>,
+        group: Rank,
+        latest: Rank,
+    ) {
+        self.journal.store(cx, &format!("merged {group} {latest}"));
+        self.merged.insert(group, latest);
+    }
+
     /// Stores another server's playlist. It replaces this server's own once it is durable.
     pub(crate) fn store_state(
         &mut self,
@@ -126,6 +146,8 @@ impl Ledger {
         if let (Some(rank), Some(grid)) = (self.up_as_of, self.grid) {
             records.push(format!("up {rank} {} {grid}", self.up));
         }
+        let merged = self.merged.iter();
+        records.extend(merged.map(|(group, latest)| format!("merged {group} {latest}")));
         self.journal.store_snapshot(cx, &records);
     }
 

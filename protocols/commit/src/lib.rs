@@ -79,8 +79,8 @@
 //! rank joins the other.
 //!
 //! If all members are down, a server that has never been connected to any of them cannot know that
-//! they exist, and forms a new group. Once that group has decided something, the former members
-//! join it when they return, and lose their playlist.
+//! they exist, and forms a new group. When the former members return, the two playlists are merged,
+//! as `merge.rs` explains.
 //!
 //! # Example
 //! A server of a grid of three with up to 64 concurrent transactions, for any
@@ -121,6 +121,7 @@ mod gauges;
 mod journal;
 mod ledger;
 mod membership;
+mod merge;
 mod message;
 mod participant;
 mod paxos;
@@ -151,12 +152,14 @@ use crate::copy::Incoming;
 use crate::deferred::Deferred;
 use crate::journal::SNAPSHOT;
 use crate::ledger::Ledger;
+use crate::merge::{MERGES_SINCE, Merge};
 use crate::message::Status;
 use crate::participant::EarlyInstall;
 use crate::words::to_line;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
 use alloc::string::String;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use chatroom_machine::{Conn, Duration, Instant, Volume, VolumeId, VolumeKind};
 use core::fmt::{Display, Write};
@@ -297,6 +300,7 @@ impl<R> Options<R> {
 pub struct Commit<R = Sound> {
     id: u32,
     servers: u32,
+    incarnation: u64,
     options: Options<R>,
     ledger: Ledger,
     refusal: Refusal,
@@ -330,6 +334,9 @@ pub struct Commit<R = Sound> {
     forwards: u64,
     /// A playlist that is being received.
     incoming: Option<Incoming>,
+    merge: Option<Merge>,
+    /// The warning of the last merge that replaced some URLs.
+    replaced: Option<Arc<str>>,
     /// A state request from the next coordinator, deferred until this server too has seen the
     /// current coordinator fail.
     held_state_req: Option<(u32, Rank)>,
@@ -423,6 +430,7 @@ impl<R: Rules> Commit<R> {
 
 impl<R: Rules> Protocol for Commit<R> {
     const WORD: &'static str = "commit";
+    const VERSION: u32 = MERGES_SINCE;
     /// A stalled server must behave as if it had crashed, because the other members commit without
     /// a server that they suspect.
     const FAIL_STOP: bool = true;
@@ -439,6 +447,13 @@ impl<R: Rules> Protocol for Commit<R> {
     type Options = Options<R>;
     type Command<'a> = Command;
 
+    fn version_in(release: &str) -> u32 {
+        match release {
+            "0.1.0" | "0.1.1" | "0.1.2" | "0.1.3" | "0.1.4" => 0,
+            _ => Self::VERSION,
+        }
+    }
+
     fn check(options: &Options<R>) -> Result<(), ConfigError> {
         options.check()
     }
@@ -447,6 +462,7 @@ impl<R: Rules> Protocol for Commit<R> {
         Self {
             id: config.id,
             servers: config.servers,
+            incarnation: config.incarnation,
             options: config.protocol.clone(),
             ledger: Ledger::default(),
             refusal: Refusal::default(),
@@ -465,6 +481,8 @@ impl<R: Rules> Protocol for Commit<R> {
             forwarded: BTreeMap::new(),
             forwards: 0,
             incoming: None,
+            merge: None,
+            replaced: None,
             held_state_req: None,
             installing: None,
             early_install: None,
@@ -549,6 +567,10 @@ impl<R: Rules> Protocol for Commit<R> {
         }
     }
 
+    fn peer_version(&mut self, cx: &mut Cx<'_>, peer: u32, _: u32) {
+        self.send_merged(cx, peer);
+    }
+
     fn peer_down(&mut self, cx: &mut Cx<'_>, peer: u32) {
         if !self.crashing {
             self.handle_peer_down(cx, peer);
@@ -575,7 +597,7 @@ impl<R: Rules> Protocol for Commit<R> {
         body: &[u8],
     ) -> Result<Receipt, CloseReason> {
         let body = core::str::from_utf8(body).map_err(|_| CloseReason::NotUtf8)?;
-        let is_newer = cx.version_of(peer) > Self::VERSION;
+        let is_newer = cx.version_of(peer) > cx.own_version();
         let message = match message::parse(body, self.servers, is_newer) {
             Some(message) => message,
             None if is_newer => return Ok(Receipt::Kept),
@@ -604,7 +626,7 @@ impl<R: Rules> Protocol for Commit<R> {
             }
             Command::Alive => {
                 let mut reply = String::from("alive ");
-                if self.is_membership_settled() && !self.announcer.is_pending() {
+                if self.is_membership_settled(cx) && !self.announcer.is_pending() {
                     let alive: Servers = cx.alive().into_iter().collect();
                     let _ = write!(reply, "{alive}");
                 }
@@ -625,6 +647,10 @@ impl<R: Rules> Protocol for Commit<R> {
 
     fn gauges(&self) -> Vec<ProtocolGauge> {
         gauges::gauges(self.id, self.coordinator(), self.mode == Mode::Member)
+    }
+
+    fn warnings(&self) -> Vec<Warning> {
+        self.merge_warnings()
     }
 
     fn status(&mut self, cx: &mut Cx<'_>, client: Conn) {

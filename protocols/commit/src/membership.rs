@@ -5,6 +5,7 @@
 
 use crate::coordinator::{Kind, Origin};
 use crate::deferred::Deferred;
+use crate::merge::MERGES_SINCE;
 use crate::message::{Message, Mode, Status};
 use crate::rules::{Defect, Rules};
 use crate::servers::Servers;
@@ -60,6 +61,10 @@ impl<R: Rules> Commit<R> {
             Message::Begun(rank) => self.handle_answer(cx, from, rank, &[Step::Begin]),
             Message::Propose(number, op) => self.handle_propose(cx, from, number, op),
             Message::Outcome(number, commit) => self.handle_outcome(cx, number, commit),
+            Message::Merged(group, latest) => {
+                self.handle_merged(cx, group, latest);
+                self.pump(cx);
+            }
         }
         Ok(())
     }
@@ -81,12 +86,16 @@ impl<R: Rules> Commit<R> {
         }
     }
 
-    /// Returns whether the membership is stable: this server is a member, or recovery has a leader
-    /// and is blocked on a server that may have failed last.
-    pub(crate) fn is_membership_settled(&self) -> bool {
+    /// Returns whether the membership is stable: this server is a member, or its recovery or
+    /// merge is blocked on a server that may have failed last.
+    pub(crate) fn is_membership_settled(&self, cx: &Cx<'_>) -> bool {
         let leads = |status: &Status| status.mode == Mode::Lead;
         let led = self.mode == Mode::Lead || self.statuses.values().any(leads);
-        self.mode == Mode::Member || led && !self.missing().is_empty()
+        let would_merge = |(&id, status): (&u32, &Status)| {
+            status.mode == Mode::Member && self.awaits_merge(cx, id, status.grid)
+        };
+        self.mode == Mode::Member
+            || (led || self.statuses.iter().any(would_merge)) && !self.missing().is_empty()
     }
 
     /// Handles a new connection to a peer.
@@ -145,7 +154,10 @@ impl<R: Rules> Commit<R> {
         // The sender obeys no coordinator of a lower rank, or its admission rests on old facts.
         let refuses = matches!(task, Some(Kind::Admit { .. }))
             && status.mode != Mode::Member
-            && (status.rank > self.ledger.rank || was_member || has_strayed);
+            && (status.rank > self.ledger.rank
+                || was_member
+                || has_strayed
+                || self.is_unmerged(cx, &status));
         let elected = self.elected_by(&status);
         if self.mode == Mode::Out && elected.is_some() {
             // This server is no member, which the members must know to elect another one.
@@ -176,6 +188,7 @@ impl<R: Rules> Commit<R> {
         if self.installing.take_if(is_void).is_some() {
             self.when_durable(cx, Deferred::SendStatus(None));
         }
+        self.forget_donor(from);
         self.statuses.insert(from, status);
         if refuses {
             self.admit_again(cx);
@@ -247,6 +260,7 @@ impl<R: Rules> Commit<R> {
         self.early_install.take_if(|early| early.from == peer);
         let status = self.statuses.remove(&peer);
         self.disconnect_clients(peer);
+        self.forget_donor(peer);
         if self
             .incoming
             .as_ref()
@@ -484,7 +498,9 @@ impl<R: Rules> Commit<R> {
         let mut announced = false;
         let mut latest = None;
         for (&peer, status) in &self.statuses {
-            let comes = !self.members.contains(peer) && status.mode != Mode::Member;
+            let comes = !self.members.contains(peer)
+                && status.mode != Mode::Member
+                && !self.is_unmerged(cx, status);
             // Every pair must be linked, or a death could go unnoticed.
             let linked = |other: u32| {
                 self.members.contains(other)
@@ -495,7 +511,12 @@ impl<R: Rules> Commit<R> {
             };
             if comes && status.alive.is_superset(&servers) && servers.iter().all(linked) {
                 servers.insert(peer);
-                reports.insert(peer, status.report.clone());
+                // A position in another group says nothing about this group's playlist.
+                let is_foreign = cx.own_version() >= MERGES_SINCE
+                    && status.grid != self.ledger.grid
+                    && self.ledger.report.last.is_some();
+                let report = Some(status.report.clone()).filter(|_| !is_foreign);
+                reports.insert(peer, report.unwrap_or_default());
                 announced |= status.announced;
                 latest = latest.max(status.rank);
             }
@@ -504,19 +525,25 @@ impl<R: Rules> Commit<R> {
             return false;
         };
         rank.number += 1;
-        // A server that was alone may know a later term, and accepts no earlier one. All members
-        // must know the new term before any server stores it: see `elect_next`.
-        if let Some(latest) = latest.filter(|latest| *latest >= rank)
-            && let Some(term) =
-                self.next_term_of(&[self.id].into_iter().collect::<Servers>(), latest.term + 1)
-        {
-            self.ledger.rank = Some(Rank { term, number: 0 });
-            self.elect(cx);
+        if self.outrank(cx, latest.filter(|latest| *latest >= rank)) {
             return true;
         }
         self.ledger.rank = Some(rank);
         self.start_reconciliation(Kind::Admit { announced }, rank, servers, reports);
         self.evaluate(cx);
+        true
+    }
+
+    /// Has this coordinator elected again in a term after `later`, if there is such a rank, and
+    /// returns whether there is. A server that was alone may know it, and accepts no earlier one.
+    /// All members must know the new term before any server stores it: see `elect_next`.
+    pub(crate) fn outrank(&mut self, cx: &mut Cx<'_>, later: Option<Rank>) -> bool {
+        let me: Servers = [self.id].into_iter().collect();
+        let Some(term) = later.and_then(|later| self.next_term_of(&me, later.term + 1)) else {
+            return false;
+        };
+        self.ledger.rank = Some(Rank { term, number: 0 });
+        self.elect(cx);
         true
     }
 
@@ -541,7 +568,10 @@ impl<R: Rules> Commit<R> {
             return;
         }
         let all_met = self.statuses.len() as u32 + 1 == self.servers;
-        if self.grace.is_some() && !all_met {
+        // A peer with a slow disk is linked long before it sends its status.
+        let awaits_status =
+            cx.own_version() >= MERGES_SINCE && cx.alive().len() > self.statuses.len() + 1;
+        if self.grace.is_some() && !all_met || awaits_status {
             return;
         }
         self.grace = None;
@@ -608,7 +638,14 @@ impl<R: Rules> Commit<R> {
         }
         let last = self.last_to_fail();
         let knows = |id: u32| last.as_ref().is_none_or(|(_, last)| last.contains(id));
-        let reports = self.statuses.iter().filter(|(id, _)| knows(**id));
+        // A group that has decided something resumes from its own logs, and merges the others later.
+        let is_own = |status: &Status| status.grid == self.ledger.grid;
+        let has_decided = |status: &Status| is_own(status) && status.report.may_have_decided();
+        let resumes = cx.own_version() >= MERGES_SINCE
+            && !self.has_injected_bug(Defect::MergeSkipped)
+            && (self.ledger.report.may_have_decided() || self.statuses.values().any(has_decided));
+        let reports = self.statuses.iter();
+        let reports = reports.filter(|(id, status)| knows(**id) && (!resumes || is_own(status)));
         let reports: BTreeMap<_, _> = reports
             .map(|(&id, status)| (id, status.report.clone()))
             .collect();

@@ -46,7 +46,7 @@ pub(crate) struct Status {
     pub(crate) up: Servers,
     /// The rank at which `up` was stored; `None` if the sender has never stored a membership.
     pub(crate) up_as_of: Option<Rank>,
-    /// Identifies the group to which `up` belongs, by the rank at which that group was formed.
+    /// Identifies the group to which `up` belongs.
     pub(crate) grid: Option<Rank>,
     pub(crate) report: Report,
 }
@@ -103,6 +103,8 @@ pub(crate) enum Message {
     Propose(u64, Op),
     /// Whether the forwarded request with this sequence number was committed.
     Outcome(u64, bool),
+    /// The group with the first rank has been merged into another, up to the second rank.
+    Merged(Rank, Rank),
 }
 
 impl fmt::Display for Message {
@@ -158,6 +160,7 @@ impl fmt::Display for Message {
             Self::Begun(rank) => write!(f, "begun {rank}"),
             Self::Propose(number, op) => write!(f, "propose {number} {op}"),
             Self::Outcome(number, commit) => write!(f, "outcome {number} {}", verdict(commit)),
+            Self::Merged(group, latest) => write!(f, "merged {group} {latest}"),
         }
     }
 }
@@ -193,6 +196,7 @@ pub(crate) fn parse(body: &str, servers: u32, is_newer: bool) -> Option<Message>
         "installed" => Message::Installed(w.rank()?),
         "begin" => Message::Begin(w.rank()?),
         "begun" => Message::Begun(w.rank()?),
+        "merged" => Message::Merged(w.rank()?, w.rank()?),
         "propose" => Message::Propose(w.number()?, w.op()?),
         "outcome" => {
             let number = w.number()?;

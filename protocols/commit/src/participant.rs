@@ -17,7 +17,7 @@ pub(crate) struct EarlyInstall {
     /// The inviting coordinator.
     pub(crate) from: u32,
     pub(crate) rank: Rank,
-    /// Identifies the group, by the rank at which it was formed.
+    /// Identifies the group.
     pub(crate) grid: Rank,
     pub(crate) servers: Servers,
 }
@@ -263,6 +263,10 @@ impl<R: Rules> Commit<R> {
                 servers,
             });
         } else if servers.contains(self.id) && self.accepts_coordinator(cx, from, rank) {
+            if self.awaits_merge(cx, from, Some(grid)) {
+                // The admission rests on an outdated status.
+                return self.when_durable(cx, Deferred::SendStatus(Some(from)));
+            }
             self.ledger.grid = Some(grid);
             self.ledger.store_up(cx, rank, servers.clone());
             self.installing = Some((rank, servers));

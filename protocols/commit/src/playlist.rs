@@ -41,6 +41,10 @@ impl Playlist {
         songs.map(|(song, url)| (song.as_str(), url.as_str()))
     }
 
+    pub(crate) fn into_songs(self) -> impl Iterator<Item = (String, String)> {
+        self.songs.into_iter()
+    }
+
     /// Returns the playlist's size in bytes: all songs and URLs, plus 32 per entry.
     pub(crate) const fn cost(&self) -> usize {
         self.cost

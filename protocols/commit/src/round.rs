@@ -127,8 +127,13 @@ impl Report {
     /// Returns whether something may have been decided: a round that is committable may also have
     /// been committed, since decisions are recorded later.
     pub(crate) fn may_have_decided(&self) -> bool {
-        let pending = self.pending.as_ref();
-        self.last.is_some() || pending.is_some_and(|pending| pending.committable)
+        self.last.is_some() || self.committable().is_some()
+    }
+
+    /// Returns the pending round, if it has been pre-committed.
+    pub(crate) fn committable(&self) -> Option<&Round> {
+        let pending = self.pending.as_ref().filter(|pending| pending.committable);
+        pending.map(|pending| &pending.round)
     }
 
     /// Returns the id of the last decided round's first transaction. Of two reports, the one with

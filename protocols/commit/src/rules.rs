@@ -52,6 +52,10 @@ chatroom_core::defects! {
     ShortBallots "short-ballots",
     /// Paxos Commit: transactions on the same song run together.
     SongShared "song-shared",
+    /// When two groups meet, the playlist of one replaces that of the other.
+    MergeSkipped "merge-skipped",
+    /// A group's playlist is merged before its last server to fail is back.
+    StaleMerged "stale-merged",
 }
 
 impl Defect {
@@ -59,6 +63,6 @@ impl Defect {
     /// into [`Commit`](crate::Commit).
     #[must_use]
     pub fn is_of_paxos_commit(self) -> bool {
-        self >= Self::OutcomeUnstored
+        (Self::OutcomeUnstored..=Self::SongShared).contains(&self)
     }
 }

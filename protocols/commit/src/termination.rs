@@ -4,6 +4,7 @@
 
 use crate::coordinator::{Kind, Work};
 use crate::deferred::Deferred;
+use crate::merge::MERGES_SINCE;
 use crate::message::{Message, Mode};
 use crate::round::Report;
 use crate::rules::{Defect, Rules};
@@ -194,6 +195,11 @@ impl<R: Rules> Commit<R> {
         let servers = work.servers.clone();
         work.step = Step::Install;
         work.waiting = servers.clone();
+        if cx.own_version() >= MERGES_SINCE {
+            // A server that has lost its disk may form a group at the same rank again.
+            let number = rank.number.wrapping_add(self.incarnation);
+            self.ledger.grid.get_or_insert(Rank { number, ..rank });
+        }
         // Store the UP set here first. Otherwise this server could restart and use the same rank
         // for a different membership.
         self.ledger.store_up(cx, rank, servers.clone());

@@ -44,8 +44,40 @@ impl<R: Rules> Commit<R> {
     /// last.
     pub(crate) fn missing(&self) -> Servers {
         let last = self.last_to_fail().map(|(_, last)| last);
+        self.away(last.unwrap_or_default().iter())
+    }
+
+    /// Returns the highest stored rank of a group, and those of its servers that are not back and
+    /// may have failed last.
+    pub(crate) fn missing_of(&self, group: Rank) -> Option<(Rank, Servers)> {
+        let (rank, up) = self.latest_up_sets(&self.logs()).remove(&group)?;
+        let last = up.iter().chain([rank.coordinator(self.servers)]);
+        Some((rank, self.away(last)))
+    }
+
+    fn away(&self, servers: impl Iterator<Item = u32>) -> Servers {
         let is_away = |&server: &u32| server != self.id && !self.statuses.contains_key(&server);
-        last.unwrap_or_default().iter().filter(is_away).collect()
+        servers.filter(is_away).collect()
+    }
+
+    /// Returns the highest rank of each independently formed group, with its set.
+    fn latest_up_sets<'a>(&self, logs: &[Log<'a>]) -> BTreeMap<Rank, (Rank, &'a Servers)> {
+        let mut grids = BTreeMap::new();
+        for log in logs {
+            let (Some(grid), Some(rank)) = (log.grid, log.up_as_of) else {
+                continue;
+            };
+            let (latest, up) = grids.entry(grid).or_insert((rank, log.up));
+            let is_better = if self.has_injected_bug(Defect::HearsayTrusted) {
+                log.up.len() < up.len()
+            } else {
+                log.server == rank.coordinator(self.servers)
+            };
+            if rank > *latest || rank == *latest && is_better {
+                (*latest, *up) = (rank, log.up);
+            }
+        }
+        grids
     }
 
     /// Returns the logs of this server and its linked peers.
@@ -77,26 +109,9 @@ impl<R: Rules> Commit<R> {
         let logs = self.logs();
         let decided = logs.iter().filter(|log| log.may_have_decided);
         let decided: Vec<_> = decided.filter_map(|log| log.grid).collect();
-        // The highest rank of each independently formed group, with its set.
-        let mut grids = BTreeMap::new();
-        for log in &logs {
-            let (Some(grid), Some(rank)) = (log.grid, log.up_as_of) else {
-                continue;
-            };
-            // A group that has decided nothing does not count if another one has.
-            if !decided.is_empty() && !decided.contains(&grid) {
-                continue;
-            }
-            let (latest, up) = grids.entry(grid).or_insert((rank, log.up));
-            let is_better = if self.has_injected_bug(Defect::HearsayTrusted) {
-                log.up.len() < up.len()
-            } else {
-                log.server == rank.coordinator(self.servers)
-            };
-            if rank > *latest || rank == *latest && is_better {
-                (*latest, *up) = (rank, log.up);
-            }
-        }
+        let mut grids = self.latest_up_sets(&logs);
+        // A group that has decided nothing does not count if another one has.
+        grids.retain(|grid, _| decided.is_empty() || decided.contains(grid));
         // A group is over if it had decided nothing when its coordinator joined another one.
         grids.retain(|grid, (rank, _)| {
             let has_moved = |log: &Log<'_>| {

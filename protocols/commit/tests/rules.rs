@@ -37,7 +37,7 @@ fn start_all(grid: &mut SteppedGrid, servers: usize) -> Vec<usize> {
 }
 
 /// Checks the playlist of every running server.
-fn assert_playlists(grid: &SteppedGrid, expected: &[(&str, &str)]) {
+pub(crate) fn assert_playlists(grid: &SteppedGrid, expected: &[(&str, &str)]) {
     let mut any = false;
     for at in 0..grid.servers() {
         if let Some(server) = grid.server(at) {

@@ -3,6 +3,7 @@
 
 mod crashes;
 mod grid;
+mod merges;
 mod pipeline;
 mod rules;
 mod scripts;

@@ -4,14 +4,14 @@
 //! A *total failure* is the failure of all servers that take part in transactions.
 
 use super::generate::{LAST, LAST_REQUEST};
+use super::grids::{Grid, Grids};
 use super::taint::Taint;
 use super::up_sets::{UP_SETS, UpSets};
 use crate::causes::BEYOND_CRASHES;
 use crate::monitor::{CommitDecoder, Monitor};
 use crate::slow;
 use chatroom_commit::{
-    Broken, Commit, CommitEvent, Decision, NodeEvent, OUTCOME_UNKNOWN, Op, PaxosCommit, Pending,
-    Txn,
+    Broken, Commit, CommitEvent, Decision, NodeEvent, OUTCOME_UNKNOWN, PaxosCommit, Pending, Txn,
 };
 use chatroom_core::{Node, Protocol};
 use chatroom_machine::{Duration, Instant};
@@ -46,20 +46,14 @@ pub const ACKNOWLEDGED: &str = "acknowledged";
 /// Commit and two-phase commit, and only without concurrent transactions.
 pub const ANSWERED: &str = "answered";
 
+/// Property: a grid takes over only those songs of another that the other has not deleted or
+/// replaced.
+const MERGE: &str = "merge";
+
 /// The name of the coverage counter for split brain: servers that knew of no others formed a second
-/// cluster, and both clusters decided transactions.
+/// cluster, and both clusters began transactions.
 pub const SPLIT: &str = "two grids decided";
-const TWO_GRIDS: Cause = Cause::new("servers that had never met formed two grids");
-/// The properties that compare decisions, which two grids make independently.
-const OF_ONE_GRID: [&str; 7] = [
-    AGREEMENT,
-    REVERSAL,
-    VALIDITY,
-    NON_TRIVIALITY,
-    DURABILITY,
-    LAST_TO_FAIL,
-    ANSWERED,
-];
+const TWO_GRIDS: Cause = Cause::new("the merge of two grids may need a server that was down");
 
 /// The time after the end of all faults within which servers may still start or exit. A later start
 /// or exit waives all checks at the end of the run.
@@ -167,18 +161,7 @@ pub struct Judge {
     /// How much longer everything may take than usual: see [`slow::allowance`].
     slow: Duration,
     taint: Taint,
-    /// Whether two separate clusters have decided transactions (split brain). They must still merge
-    /// by the end of the run.
-    split: bool,
-    /// The grid of each server that has ever been a member, named after the step in which it began.
-    /// A server that has never been a member and finds no others starts a new one, as the lab
-    /// requires, which need not have what the others had.
-    grids: BTreeMap<u32, u64>,
-    /// The grid in which each transaction began. It may be decided by a server that is no member
-    /// again yet.
-    began_in: BTreeMap<Txn, u64>,
-    /// The first grid that decided something.
-    deciding: Option<u64>,
+    grids: Grids,
     /// The number of acceptors that may fail, or `None` if servers do not decide by majority.
     faults: Option<u32>,
     /// Whether answers are in the order of requests. With a pipeline, conflicts are answered first;
@@ -191,8 +174,8 @@ pub struct Judge {
     decisions: BTreeMap<Txn, SeenDecision>,
     /// Each server's decisions, with their steps.
     decided_by: BTreeMap<(Host, Txn), (bool, u64)>,
-    /// The committed transactions, by slot.
-    committed: BTreeMap<u64, SeenDecision>,
+    /// The committed transactions, by grid and slot.
+    committed: BTreeMap<(Grid, u64), SeenDecision>,
     /// The participants of each transaction, and those that voted YES.
     participants: BTreeMap<Txn, BTreeSet<u32>>,
     voted: BTreeMap<Txn, BTreeSet<u32>>,
@@ -260,10 +243,7 @@ impl Judge {
             heal: plan.phases.heal,
             slow: slow::allowance(plan),
             taint: Taint::new(plan),
-            split: false,
-            grids: BTreeMap::new(),
-            began_in: BTreeMap::new(),
-            deciding: None,
+            grids: Grids::default(),
             faults,
             in_order: faults.is_some() && !pipelined,
             crashes_only,
@@ -336,13 +316,24 @@ impl Judge {
         }
     }
 
+    fn grid_of(&self, txn: Txn) -> Grid {
+        self.up_sets.as_ref()?.grid_of(txn.term)
+    }
+
     /// Handles a YES vote or a pre-commit that a server recorded.
     fn recorded(&mut self, step: u64, host: Host, pending: &Pending) -> Result<(), Violation> {
         let txn = pending.txn;
         let song = pending.op.song();
-        if let Some(grid) = self.grids.get(&host.0.into()) {
-            self.began_in.entry(txn).or_insert(*grid);
+        let grid = self.grid_of(txn);
+        let is_copy = pending.participants.is_empty();
+        if is_copy && !self.grids.has_begun(txn) {
+            self.sometimes.hit("merged a song");
+            let op = &pending.op;
+            Violation::unless(self.grids.may_copy(grid, op), MERGE, [step], || {
+                format!("server {host} merged `{op}`, which no other grid's playlist still has")
+            })?;
         }
+        self.grids.begin(step, grid, txn, &pending.op, is_copy);
         let all = pending.participants.iter().collect();
         self.participants.insert(txn, all);
         // A pre-commit is recorded too, whatever its receiver voted.
@@ -372,23 +363,10 @@ impl Judge {
     }
 
     fn decided(&mut self, step: u64, host: Host, decision: &Decision) -> Result<(), Violation> {
-        // Others catch up with a grid that they have not joined yet.
-        let own = self
-            .grids
-            .get(&host.0.into())
-            .filter(|_| self.current.contains(&host));
-        // Its coordinator may have died between a record and its event.
-        let coordinator = (decision.txn.term % u64::from(self.hosts)) as u32;
-        let of_coordinator = self.grids.get(&coordinator);
-        if let Some(grid) = self.began_in.get(&decision.txn).or(own).or(of_coordinator)
-            && self.deciding.get_or_insert(*grid) != grid
-        {
-            self.split = true;
+        let grid = self.grid_of(decision.txn);
+        self.grids.decide(step, grid, decision);
+        if self.grids.is_split() {
             self.sometimes.hit(SPLIT);
-            for property in OF_ONE_GRID {
-                self.sometimes
-                    .waive(property, TWO_GRIDS, self.last_decision);
-            }
         }
         self.open.remove(&decision.txn);
         let seen = SeenDecision {
@@ -397,11 +375,6 @@ impl Judge {
             step,
             failures: self.failures,
         };
-        if self.split {
-            // A recovery may record the transaction again, which does not reopen it.
-            self.decisions.entry(decision.txn).or_insert(seen);
-            return Ok(());
-        }
         let Decision { txn, commit, .. } = *decision;
         if commit {
             self.done.insert(decision.op.to_string());
@@ -439,7 +412,7 @@ impl Judge {
         Violation::unless(all.is_subset(voted), VALIDITY, [step], || {
             format!("server {host} decided {decision}, but of {all:?} only {voted:?} voted YES")
         })?;
-        let first_commit = self.committed.entry(txn.seq).or_insert(seen);
+        let first_commit = self.committed.entry((grid, txn.seq)).or_insert(seen);
         let other = &first_commit.decision;
         let whose = first_commit.host;
         let events = [first_commit.step, step];
@@ -464,6 +437,33 @@ impl Judge {
             || now <= self.heal + Duration::from_micros(LAST_REQUEST) + self.slow
     }
 
+    /// Checks the playlist with which `host` and the other members end.
+    fn check_playlist<P: Replica>(
+        &mut self,
+        context: &Context<'_, Node<P>>,
+        host: Host,
+        playlist: &BTreeMap<String, String>,
+        are_all_up: bool,
+    ) -> Result<(), Violation> {
+        let step = context.step;
+        let grid = self.up_sets.as_ref().and_then(|sets| sets.grid_at(host));
+        let expected = self.grids.playlist(grid);
+        Violation::unless(*playlist == expected, DURABILITY, [step], || {
+            format!("at the end server {host} has {playlist:?}, but {expected:?} was committed")
+        })?;
+        let Some((song, added)) = self.grids.lost_song(playlist) else {
+            return Ok(());
+        };
+        Violation::unless(
+            !are_all_up && self.grids.is_split(),
+            DURABILITY,
+            [added, step],
+            || format!("at the end server {host} lacks {song}, which another grid has committed"),
+        )?;
+        self.sometimes.excuse(DURABILITY, TWO_GRIDS, context.now);
+        Ok(())
+    }
+
     /// Checks everything that must hold at the end, unless the run is still unsettled.
     fn check_end<P: Replica>(&mut self, context: &Context<'_, Node<P>>) -> Result<(), Violation> {
         let hosts = (0..self.hosts).map(Host);
@@ -479,13 +479,6 @@ impl Judge {
             // Decisions were compared, but the final playlists are not.
             self.sometimes.excuse(AGREEMENT, cause, context.now);
             return Ok(());
-        }
-        let mut expected = BTreeMap::new();
-        for seen in self.committed.values() {
-            match &seen.decision.op {
-                Op::Add { song, url } => expected.insert(song.clone(), url.clone()),
-                Op::Delete { song } => expected.remove(song),
-            };
         }
         let parts = live.iter().filter(|(_, server)| server.participates());
         let lists: Vec<_> = parts
@@ -503,25 +496,21 @@ impl Judge {
                 let note = self.crash_only_note();
                 format!("server {one} ends with {first:?}, server {host} with {playlist:?}{note}")
             })?;
-            Violation::unless(
-                self.split || *playlist == expected,
-                DURABILITY,
-                [step],
-                || {
-                    format!(
-                        "at the end server {host} has {playlist:?}, but {expected:?} was committed"
-                    )
-                },
-            )?;
+        }
+        // Only then can every grid have been merged.
+        let are_all_up = live.len() == usize::from(self.hosts);
+        if let Some((host, _, playlist)) = lists.first() {
+            self.check_playlist(context, *host, playlist, are_all_up)?;
         }
         let enough = match self.faults {
             // After a total failure the servers that are back may wait for the last one to fail.
             None => {
                 lists.len() == live.len()
-                    || live.len() == usize::from(self.hosts)
-                    || self
-                        .last_to_fail
-                        .is_some_and(|host| self.up.contains(&host))
+                    || are_all_up
+                    || !self.grids.is_split()
+                        && self
+                            .last_to_fail
+                            .is_some_and(|host| self.up.contains(&host))
             }
             Some(faults) => {
                 let acceptors = live
@@ -595,7 +584,7 @@ impl<P: Replica> LineObserver<Node<P>> for Judge {
             return Ok(());
         }
         let asked = self.asked.get_mut(&client).and_then(VecDeque::pop_front);
-        if let Some(request) = asked.filter(|_| answers && self.in_order && !self.split) {
+        if let Some(request) = asked.filter(|_| answers && self.in_order) {
             let unique = self.requests.get(&request) == Some(&1);
             let right = self.done.contains(&request) == committed;
             Violation::unless(right || !unique, ANSWERED, [context.step], || {
@@ -709,16 +698,9 @@ impl Judge {
                     self.current.remove(&who.host);
                     self.sometimes.hit("rejoined other servers");
                 }
-                CommitEvent::Member { members } => {
+                CommitEvent::Member { .. } => {
                     self.current.insert(who.host);
                     self.last_to_fail = None;
-                    let known = members
-                        .iter()
-                        .filter_map(|member| self.grids.get(&member).copied());
-                    let known: BTreeSet<u64> = known.collect();
-                    let deciding = self.deciding.filter(|grid| known.contains(grid));
-                    let grid = deciding.or(known.first().copied()).unwrap_or(context.step);
-                    self.grids.insert(who.host.0.into(), grid);
                 }
                 CommitEvent::Unreadable { number } => {
                     return Violation::unless(false, DURABILITY, [context.step], || {

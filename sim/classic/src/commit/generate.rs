@@ -3,9 +3,9 @@
 use crate::slow;
 use chatroom_commit::MASTERS;
 use chatroom_machine::ListenerId;
-use chatroom_sim::generate::{Commands, MS, PlanBuilder, Profile};
+use chatroom_sim::generate::{Commands, MS, PlanBuilder, Profile, WARM_UP};
 use chatroom_sim::names::Host;
-use chatroom_sim::plan::Plan;
+use chatroom_sim::plan::{Change, CrashMode, Plan};
 use chatroom_sim::random::Choice;
 
 /// The number of the client, on each host, that connects after all faults have ended.
@@ -21,6 +21,8 @@ pub(super) const PIPELINE: &str = "pipeline";
 struct Clients {
     /// The maximum number of concurrent transactions.
     pipeline: u64,
+    /// Whether a server that finds no others works alone, as in three-phase commit.
+    works_alone: bool,
 }
 
 /// The crashes that a client can arm, with the maximum number of ids that follow.
@@ -33,7 +35,7 @@ const CRASH_COMMANDS: [(&str, u64); 6] = [
     ("crashPartialCommit", 3),
 ];
 
-pub(super) fn generate(seed: u64, profile: Profile) -> Plan {
+pub(super) fn generate(seed: u64, profile: Profile, works_alone: bool) -> Plan {
     chatroom_sim::generate::generate(seed, profile, |plan, _, choice| {
         slow::draw(plan, profile, choice);
         let profile = profile.to_string();
@@ -49,7 +51,10 @@ pub(super) fn generate(seed: u64, profile: Profile) -> Plan {
         if pipeline > 1 {
             plan.notes.insert(PIPELINE.to_owned(), pipeline.to_string());
         }
-        Clients { pipeline }
+        Clients {
+            pipeline,
+            works_alone,
+        }
     })
 }
 
@@ -70,6 +75,53 @@ fn line(choice: Choice, url: u64, crashes: bool) -> String {
             line + "\n"
         }
         _ => format!("add s{song} u{url}\n"),
+    }
+}
+
+/// Lets the last server start for the first time after the others have died, one by one. They return
+/// in any order, once it may have formed a grid of its own.
+fn add_newcomer(builder: &mut PlanBuilder<'_, Clients>, choice: Choice) {
+    let newcomer = Host(builder.plan.hosts - 1);
+    let begin = WARM_UP + choice.on("begin").between(200 * MS, 800 * MS);
+    let alone = (begin + 800 * MS).min(builder.heal - 1);
+    builder.plan.events.retain(|event| {
+        let Change::Start(host) = event.change else {
+            return true;
+        };
+        let at = event.at.as_micros();
+        at >= alone || at < WARM_UP && host != newcomer
+    });
+    builder.push(begin, Change::Start(newcomer));
+    for host in (0..builder.plan.hosts).map(Host) {
+        let choice = choice.at(host.0.into());
+        let mut busy_at = begin;
+        if host != newcomer {
+            let death = choice.on("death").between(WARM_UP, begin - 1);
+            builder.push(death, Change::Kill(host, CrashMode::Fin));
+            let back = choice.on("back").between(alone, builder.heal);
+            builder.push(back, Change::Start(host));
+            busy_at = death - choice.on("before").below(400 * MS);
+        }
+        // Both grids add and delete the same few songs.
+        let url = |index| 1000 + u64::from(host.0) * 10 + index;
+        let lines = (0..4).map(|index| line(choice.on("line").at(index), url(index), false));
+        builder.say(host, 0, busy_at + 1, lines.collect::<String>().into_bytes());
+    }
+}
+
+/// Arms a coordinator's crash at every server, so that the successors crash too while they finish one
+/// transaction.
+fn add_cascade(builder: &mut PlanBuilder<'_, Clients>, choice: Choice) {
+    let at = builder.moment(choice.on("at"));
+    let hosts = builder.plan.hosts;
+    for host in 0..hosts {
+        let choice = choice.at(host.into());
+        let is_early = choice.on("step").chance(500);
+        let step = if is_early { "PreCommit" } else { "Commit" };
+        let ids = (0..hosts).filter(|id| choice.on("reaches").at((*id).into()).chance(400));
+        let ids: String = ids.map(|id| format!(" {id}")).collect();
+        let command = format!("crashPartial{step}{ids}\n");
+        builder.say(Host(host), 0, at, command.into_bytes());
     }
 }
 
@@ -115,6 +167,14 @@ impl Commands for Clients {
                 );
             }
             builder.say(host, 0, at, lines.into_bytes());
+        }
+        if self.works_alone && builder.families.crash && host.0 + 1 == builder.plan.hosts {
+            let choice = builder.choice.on("scenario");
+            match choice.below(10) {
+                0..2 => add_newcomer(builder, choice),
+                2..4 => add_cascade(builder, choice),
+                _ => {}
+            }
         }
     }
 

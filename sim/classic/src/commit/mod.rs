@@ -3,6 +3,7 @@
 //! The checker checks the atomic commit conditions AC1 to AC5 of Bernstein, Hadzilacos and Goodman
 //! (section 7.3), durability, that no two concurrent transactions change the same song, and that
 //! after a total failure (of all members) nothing is decided without the server that failed last.
+//! Grids that were formed separately are each checked on their own, and so is their merge.
 //!
 //! The protocols have no defence against corrupted input or undetected data loss. The checker
 //! therefore exempts a server once it has read a corrupted byte, started without records that were
@@ -14,6 +15,7 @@
 mod checker;
 mod explored;
 mod generate;
+mod grids;
 mod taint;
 mod up_sets;
 
@@ -105,7 +107,9 @@ impl<P: Replica<Options = Options<Broken>>> World for Playlists<P> {
         config.protocol = self.options.clone();
         config.times = self.times.clone();
         match Node::new(config) {
-            Ok(server) if self.options.rules.0.is_some() => server.without_witness(),
+            Ok(server) if self.options.rules.0.is_some() => server
+                .without_witness()
+                .with_release(env!("CARGO_PKG_VERSION"), P::VERSION),
             Ok(server) => server,
             Err(error) => panic!("the defaults are out of their bounds: {error}"),
         }
@@ -117,7 +121,7 @@ impl<P: Replica<Options = Options<Broken>>> Subject for Playlists<P> {
     type Judge = ByLine<Judge>;
 
     fn plan(&self, seed: u64, profile: Profile) -> Plan {
-        let mut plan = generate::generate(seed, profile);
+        let mut plan = generate::generate(seed, profile, !P::BY_MAJORITY);
         if let Some(name) = self.algorithm() {
             plan.notes.insert("commit".to_owned(), name.to_owned());
         }

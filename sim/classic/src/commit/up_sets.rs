@@ -5,6 +5,7 @@
 //! monitor needs far fewer runs than the end-to-end checks. Like the monitors of Paxos, it reports
 //! at the end of the run, so that harm to clients takes precedence.
 
+use super::grids::Grid;
 use crate::monitor::wire::Fields;
 use chatroom_machine::{Machine, VolumeId};
 use chatroom_sim::names::{Host, Peer};
@@ -22,7 +23,7 @@ type Rank = (u64, u64);
 
 #[derive(Debug)]
 enum Record {
-    /// `group` is the rank at which the group was formed.
+    /// `group` identifies the servers that have formed a grid together.
     Up {
         rank: Rank,
         servers: BTreeSet<u16>,
@@ -60,8 +61,10 @@ pub(super) struct UpSets {
     hosts: u16,
     /// The durable UP sets, by group and rank.
     groups: BTreeMap<Rank, BTreeMap<Rank, UpSet>>,
-    /// The hosts that have an `up` record.
-    in_a_group: BTreeSet<Host>,
+    /// The group in each host's last `up` record.
+    last_groups: BTreeMap<Host, Rank>,
+    /// The group of each term, by the last record of its coordinator.
+    terms: BTreeMap<u64, Rank>,
     /// The records in each host's current sync.
     syncing: BTreeMap<Host, Vec<Record>>,
     /// The open connections between servers, by sender and link.
@@ -78,7 +81,7 @@ impl UpSets {
         }
     }
 
-    /// Ignores the rest of the run. Returns whether it was monitored until now.
+    /// Reports nothing about the rest of the run. Returns whether it was monitored until now.
     pub(super) const fn stop(&mut self) -> bool {
         !std::mem::replace(&mut self.is_stopped, true)
     }
@@ -92,10 +95,21 @@ impl UpSets {
         if let Event::Over = event {
             return self.first_violation.take().map_or(Ok(()), Err);
         }
+        let violation = self.check(context, event).err();
         if !self.is_stopped && self.first_violation.is_none() {
-            self.first_violation = self.check(context, event).err();
+            self.first_violation = violation;
         }
         Ok(())
+    }
+
+    /// Returns the grid in which a term's transactions run.
+    pub(super) fn grid_of(&self, term: u64) -> Grid {
+        self.terms.get(&term).copied()
+    }
+
+    /// Returns the grid to which a host belongs.
+    pub(super) fn grid_at(&self, host: Host) -> Grid {
+        self.last_groups.get(&host).copied()
     }
 
     fn check<M: Machine>(
@@ -104,9 +118,12 @@ impl UpSets {
         event: &Event<'_, M::Event>,
     ) -> Result<(), Violation> {
         if let Event::Disk { who, event } = *event {
+            // The groups are also needed after a violation.
+            let mut result = Ok(());
             for record in self.now_durable(context, who.host, event) {
-                self.check_record(context.step, who.host, record)?;
+                result = result.and(self.check_record(context.step, who.host, record));
             }
+            result?;
         } else if let Event::Opened {
             who,
             link,
@@ -169,12 +186,18 @@ impl UpSets {
             group,
         } = record
         else {
-            return Violation::unless(self.in_a_group.contains(&host), UP_SETS, [step], || {
-                format!("server {host} stored a playlist without its group")
-            });
+            return Violation::unless(
+                self.last_groups.contains_key(&host),
+                UP_SETS,
+                [step],
+                || format!("server {host} stored a playlist without its group"),
+            );
         };
-        self.in_a_group.insert(host);
         let coordinator = |(term, _): Rank| (term % u64::from(self.hosts)) as u16;
+        self.last_groups.insert(host, group);
+        if host.0 == coordinator(rank) {
+            self.terms.insert(rank.0, group);
+        }
         let name = |(term, number): Rank| format!("rank {term}.{number}");
         let ranks = self.groups.entry(group).or_default();
         let known = ranks.get(&rank);

@@ -96,7 +96,6 @@ const WAIVERS: &[(&str, Reached)] = &[
         "one attempt of a call got `full`, and another took effect",
         Plan,
     ),
-    ("servers that had never met formed two grids", Plan),
     ("servers that progress may depend on were down", Plan),
     (
         "the agent did not exist, or was removed",
@@ -105,6 +104,10 @@ const WAIVERS: &[(&str, Reached)] = &[
     (
         "the agent handled a request without replying",
         Test("sim/worlds/tests/agents_checkers.rs"),
+    ),
+    (
+        "the merge of two grids may need a server that was down",
+        Plan,
     ),
     (
         "the note invariant-interval is 0",

@@ -1,0 +1,227 @@
+//! Merges the playlists of groups that were formed separately.
+//!
+//! A server that finds no others must work alone, so two groups can decide transactions without
+//! knowing of each other. When they meet, one continues. Its coordinator takes these steps before it
+//! admits a server that has decided something in the other group:
+//!
+//! 1. It waits for the servers that [may have failed last](crate::up_sets) in that group. Any other
+//!    server may still have songs that the group has deleted.
+//! 2. It fetches the latest of their playlists, including a round that has been pre-committed.
+//! 3. It commits the songs that its own playlist lacks. These rounds have no participants, so nobody
+//!    can vote NO. A song that both playlists have keeps the URL of the continuing group.
+//! 4. All servers record that the group is merged up to its highest rank. From then on, a server of
+//!    that group is admitted like any other that is behind.
+
+use crate::message::{Message, Mode, Status};
+use crate::playlist::{self, Playlist};
+use crate::round::{Report, Round};
+use crate::rules::{Defect, Rules};
+use crate::transaction::{Op, Rank};
+use crate::words::OP_OVERHEAD;
+use crate::{Commit, Cx, PLAYLIST_MAX, ROUND_MAX, Warning};
+use alloc::collections::VecDeque;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+/// The first version of the messages in which groups merge. Before it, one playlist replaced the other.
+pub(crate) const MERGES_SINCE: u32 = 1;
+
+/// A merge that this server has begun as the coordinator.
+#[derive(Clone, Debug, Hash)]
+pub(crate) struct Merge {
+    /// The rank at which it began. It is void in any later term.
+    rank: Rank,
+    group: Rank,
+    /// The highest rank of that group.
+    latest: Rank,
+    /// The server whose playlist is awaited.
+    donor: Option<u32>,
+    /// The songs that are left, each with its URL.
+    songs: VecDeque<(String, String)>,
+    /// The songs so far that had another URL in that group, as `SONG URL`.
+    replaced: Vec<String>,
+}
+
+impl<R: Rules> Commit<R> {
+    /// Returns whether a peer has decided something in another group that is not merged yet.
+    pub(crate) fn is_unmerged(&self, cx: &Cx<'_>, status: &Status) -> bool {
+        cx.own_version() >= MERGES_SINCE
+            && !self.has_injected_bug(Defect::MergeSkipped)
+            && status.grid != self.ledger.grid
+            && status.report.may_have_decided()
+            && !self.ledger.is_merged(status.grid, status.up_as_of)
+    }
+
+    /// Returns whether `member`, of the group `grid`, must merge this server's playlist before it
+    /// may replace it.
+    pub(crate) fn awaits_merge(&self, cx: &Cx<'_>, member: u32, grid: Option<Rank>) -> bool {
+        let ledger = &self.ledger;
+        cx.own_version().min(cx.version_of(member)) >= MERGES_SINCE
+            && !self.has_injected_bug(Defect::MergeSkipped)
+            && grid != ledger.grid
+            && ledger.report.may_have_decided()
+            && !ledger.is_merged(ledger.grid, ledger.up_as_of)
+    }
+
+    /// Takes the next step of a merge, if there is one. Returns whether that has begun a task.
+    pub(crate) fn merge(&mut self, cx: &mut Cx<'_>) -> bool {
+        // A group without decisions dissolves instead.
+        let (Some(rank), Some(_)) = (self.ledger.rank, &self.ledger.report.last) else {
+            return false;
+        };
+        self.merge.take_if(|merge| merge.rank.term != rank.term);
+        let ops = self.next_songs();
+        if !ops.is_empty() {
+            self.begin_unvoted_round(cx, rank, ops);
+            return true;
+        }
+        let is_done = |merge: &mut Merge| merge.donor.is_none() && merge.songs.is_empty();
+        if let Some(merge) = self.merge.take_if(is_done) {
+            self.handle_merged(cx, merge.group, merge.latest);
+            if !merge.replaced.is_empty() {
+                let text = format!(
+                    "two grids had the same songs, and these URLs were replaced in their merge: {}",
+                    merge.replaced.join(", ")
+                );
+                self.replaced = Some(text.into());
+            }
+        }
+        self.merge.is_none() && self.begin_merge(cx, rank)
+    }
+
+    /// Requests the playlist of another group. Returns whether an election has to come first.
+    fn begin_merge(&mut self, cx: &mut Cx<'_>, rank: Rank) -> bool {
+        let outsiders = self.statuses.iter();
+        let outsiders = outsiders.filter(|(id, _)| !self.members.contains(**id));
+        let unmerged = outsiders.filter(|(_, status)| self.is_unmerged(cx, status));
+        let mut groups = unmerged.filter_map(|(_, status)| status.grid);
+        let Some((group, (latest, donor))) =
+            groups.find_map(|group| Some((group, self.final_log(group)?)))
+        else {
+            return false;
+        };
+        if self.outrank(cx, self.statuses[&donor].rank.filter(|known| *known > rank)) {
+            return true;
+        }
+        self.merge = Some(Merge {
+            rank,
+            group,
+            latest,
+            donor: Some(donor),
+            songs: VecDeque::new(),
+            replaced: Vec::new(),
+        });
+        self.send(cx, donor, &Message::Pull(rank));
+        false
+    }
+
+    /// Returns the highest rank of another group and the server with its latest playlist, once the
+    /// group has no members, and those that may have failed last are back.
+    fn final_log(&self, group: Rank) -> Option<(Rank, u32)> {
+        let (latest, missing) = self.missing_of(group)?;
+        let logs = self.statuses.iter();
+        let logs = logs.filter(|(_, status)| status.grid == Some(group));
+        let is_active = logs.clone().any(|(_, status)| status.mode == Mode::Member);
+        if is_active || !missing.is_empty() && !self.has_injected_bug(Defect::StaleMerged) {
+            return None;
+        }
+        let progress = |report: &Report| (report.position(), report.committable().is_some());
+        let (donor, _) = logs.max_by_key(|(_, status)| progress(&status.report))?;
+        Some((latest, *donor))
+    }
+
+    /// Returns whether this server has requested the playlist of `from` at `rank` for a merge.
+    pub(crate) fn merges_from(&self, from: u32, rank: Rank) -> bool {
+        let merge = self.merge.as_ref();
+        merge.is_some_and(|merge| merge.donor == Some(from) && merge.rank == rank)
+    }
+
+    /// Stops waiting for the playlist of a peer that has died, or may have ignored the request.
+    pub(crate) fn forget_donor(&mut self, peer: u32) {
+        self.merge.take_if(|merge| merge.donor == Some(peer));
+    }
+
+    /// Handles the playlist of the other group.
+    pub(crate) fn handle_donation(
+        &mut self,
+        cx: &mut Cx<'_>,
+        from: u32,
+        last: Option<&Round>,
+        mut playlist: Playlist,
+    ) {
+        let report = self.statuses.get(&from).map(|status| &status.report);
+        let report = report.filter(|report| report.last.as_ref() == last);
+        // If the donor has moved on, its next status restarts the merge.
+        if let (Some(merge), Some(report)) = (&mut self.merge, report) {
+            // A client may have been told of this round's commit before the decision was stored.
+            for decision in report.committable().into_iter().flat_map(Round::decisions) {
+                playlist.apply(&decision);
+            }
+            merge.donor = None;
+            merge.songs = playlist.into_songs().collect();
+            self.pump(cx);
+        }
+    }
+
+    /// Takes the songs for the next round. One that does not fit waits until clients have made room.
+    fn next_songs(&mut self) -> Vec<Op> {
+        let mut ops = Vec::new();
+        let Some(merge) = &mut self.merge else {
+            return ops;
+        };
+        let mut bytes = 0;
+        let mut reserved = 0;
+        while let Some((song, url)) = merge.songs.front().cloned() {
+            match self.ledger.playlist.get(&song) {
+                Some(own) if own == url => {}
+                Some(_) => merge.replaced.push(format!("{song} {url}")),
+                None => {
+                    let op = Op::Add { song, url };
+                    bytes += op.len() + OP_OVERHEAD;
+                    if bytes > ROUND_MAX || !self.ledger.playlist.has_room(&op, reserved) {
+                        break;
+                    }
+                    reserved += playlist::added_cost(&op);
+                    ops.push(op);
+                }
+            }
+            merge.songs.pop_front();
+        }
+        ops
+    }
+
+    /// Records that a group is merged up to `latest`, and tells the peers if that is news.
+    pub(crate) fn handle_merged(&mut self, cx: &mut Cx<'_>, group: Rank, latest: Rank) {
+        if !self.ledger.is_merged(Some(group), Some(latest)) {
+            self.ledger.store_merged(cx, group, latest);
+            for peer in cx.alive().into_iter().filter(|peer| *peer != self.id) {
+                self.send_merged(cx, peer);
+            }
+        }
+    }
+
+    /// Tells a peer which groups are merged.
+    pub(crate) fn send_merged(&self, cx: &mut Cx<'_>, peer: u32) {
+        if cx.version_of(peer) >= MERGES_SINCE {
+            for (&group, &latest) in &self.ledger.merged {
+                self.send(cx, peer, &Message::Merged(group, latest));
+            }
+        }
+    }
+
+    /// Returns the URLs that the last merge has replaced, and whether one waits for room.
+    pub(crate) fn merge_warnings(&self) -> Vec<Warning> {
+        let is_idle = self.is_coordinator() && self.work.is_none();
+        let left = self.merge.as_ref().map_or(0, |merge| merge.songs.len());
+        let stalled = (is_idle && left > 0).then(|| {
+            let text = format!(
+                "the servers of another grid cannot join, because its songs would grow the \
+                 playlist beyond {PLAYLIST_MAX} bytes: delete some songs"
+            );
+            text.into()
+        });
+        let texts = self.replaced.clone().into_iter().chain(stalled);
+        texts.map(|text| Warning::Other { text }).collect()
+    }
+}

@@ -1,0 +1,109 @@
+//! The playlists of grids that were formed separately, and what their merge must preserve.
+//!
+//! The lab requires a server that finds no others to work alone. Each grid then has a history of its
+//! own, whose slots say nothing about those of another.
+
+use chatroom_commit::{Decision, Op, Txn};
+use std::collections::BTreeMap;
+
+/// Identifies a grid as its `up` records do. Protocols that decide by majority have only one.
+pub(super) type Grid = Option<(u64, u64)>;
+
+pub(super) type Playlist = BTreeMap<String, String>;
+
+#[derive(Debug)]
+struct Transaction {
+    grid: Grid,
+    op: Op,
+    /// The step at which a server first recorded or decided it.
+    began: u64,
+    /// Whether it copies a song from another grid, and so has no client.
+    is_copy: bool,
+    /// `None` while it is undecided.
+    is_committed: Option<bool>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Grids {
+    /// In the order of their slots.
+    transactions: BTreeMap<Txn, Transaction>,
+    first: Option<Grid>,
+    is_split: bool,
+}
+
+impl Grids {
+    /// Returns whether more than one grid has begun a transaction.
+    pub(super) const fn is_split(&self) -> bool {
+        self.is_split
+    }
+
+    pub(super) fn has_begun(&self, txn: Txn) -> bool {
+        self.transactions.contains_key(&txn)
+    }
+
+    /// Notes a transaction, unless it is known.
+    pub(super) fn begin(&mut self, step: u64, grid: Grid, txn: Txn, op: &Op, is_copy: bool) {
+        self.is_split |= *self.first.get_or_insert(grid) != grid;
+        self.transactions.entry(txn).or_insert_with(|| Transaction {
+            grid,
+            op: op.clone(),
+            began: step,
+            is_copy,
+            is_committed: None,
+        });
+    }
+
+    pub(super) fn decide(&mut self, step: u64, grid: Grid, decision: &Decision) {
+        self.begin(step, grid, decision.txn, &decision.op, false);
+        let transaction = self.transactions.entry(decision.txn);
+        transaction.and_modify(|known| known.is_committed = Some(decision.commit));
+    }
+
+    fn committed(&self) -> impl Iterator<Item = &Transaction> {
+        let all = self.transactions.values();
+        all.filter(|each| each.is_committed == Some(true))
+    }
+
+    /// Returns the playlist that results from a grid's commits.
+    pub(super) fn playlist(&self, grid: Grid) -> Playlist {
+        let mut playlist = Playlist::new();
+        for transaction in self.committed().filter(|each| each.grid == grid) {
+            match &transaction.op {
+                Op::Add { song, url } => playlist.insert(song.clone(), url.clone()),
+                Op::Delete { song } => playlist.remove(song),
+            };
+        }
+        playlist
+    }
+
+    /// Returns whether `grid` may copy a song: another grid has added it with this URL, and has
+    /// committed no change to it since. That add may be undecided.
+    pub(super) fn may_copy(&self, grid: Grid, op: &Op) -> bool {
+        let all = self.transactions.values();
+        let mut sources = all
+            .filter(|each| each.grid != grid && each.op == *op && each.is_committed != Some(false));
+        sources.any(|source| {
+            !self.committed().any(|other| {
+                other.grid == source.grid
+                    && other.op.song() == op.song()
+                    && other.began > source.began
+            })
+        })
+    }
+
+    /// Returns a song that `playlist` lacks, although a client's add of it was committed and no grid
+    /// has begun to delete it since. The number is the step of that add.
+    pub(super) fn lost_song(&self, playlist: &Playlist) -> Option<(&str, u64)> {
+        let adds = self.committed();
+        let adds = adds.filter(|each| !each.is_copy && matches!(each.op, Op::Add { .. }));
+        let mut absent = adds.filter(|add| !playlist.contains_key(add.op.song()));
+        let lost = absent.find(|add| {
+            !self.transactions.values().any(|other| {
+                matches!(&other.op, Op::Delete { song } if song == add.op.song())
+                    && other.is_committed != Some(false)
+                    && other.began > add.began
+            })
+        });
+        lost.map(|add| (add.op.song(), add.began))
+    }
+}
