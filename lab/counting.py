@@ -15,17 +15,18 @@ class Pacer(object):
         self.relays = relays
         relays.strikes.is_learning = True
 
-    def before_request(self, awake, deadline):      # type: (list[int], float) -> None
+    def before_request(self, linked, deadline):     # type: (list[int], float) -> None
         """Keeps the messages of two requests apart, since a server may write them at once."""
         if self.relays.strikes.is_counting():
-            self.before_hold(awake, deadline)
+            self.settle(linked, deadline)
 
-    def before_hold(self, awake, deadline):     # type: (list[int], float) -> None
-        """Lets the last request's messages pass. The first time, also waits until the heartbeats are known."""
+    def settle(self, linked, deadline):     # type: (list[int], float) -> None
+        """Lets the last request's messages pass. The first time that some servers are `linked` with a peer, also waits
+        until their heartbeats are known."""
         counter = self.relays.strikes
         pause(min(counter.sent_at(), deadline) - now())
-        if counter.is_learning and len(awake) > 1:
-            poll(lambda: self.knows_heartbeats(awake), min(now() + strikes.LEARNING, deadline))
+        if counter.is_learning and linked:
+            poll(lambda: self.knows_heartbeats(linked), min(now() + strikes.LEARNING, deadline))
             counter.is_learning = False
 
     def knows_heartbeats(self, senders):    # type: (list[int]) -> bool

@@ -193,7 +193,7 @@ def hold(master, command):
     if pair in master.relays.strikes.holds:
         raise LabError(b"Master or testcase error!", "the link from %d to %d is held already" % pair)
     if master.pacer:
-        master.pacer.before_hold([server.pid for server in master.awake()], master.deadline)
+        master.pacer.settle(master.linked(), master.deadline)
     with master.signals:
         master.relays.hold(pair, command.after)
     check_links(master)

@@ -187,7 +187,7 @@ class Master(object):
 
     def note_request(self, adds_server=False):
         if self.pacer:
-            self.pacer.before_request([server.pid for server in self.awake()], self.deadline)
+            self.pacer.before_request(self.linked(), self.deadline)
         for server in self.servers.values():
             if server.file_tripwire:
                 from chatroom_lab import faults
@@ -337,6 +337,10 @@ class Master(object):
         cuts = self.relays.blocked() if self.relays else ()
         return set(s.pid for s in self.awake()
                    if s.pid == pid or not ((pid, s.pid) in cuts or (s.pid, pid) in cuts))
+
+    def linked(self):
+        """Returns the ids of the servers that can exchange messages with a peer."""
+        return [server.pid for server in self.awake() if len(self.connected(server.pid)) > 1]
 
     def server(self, pid, awake=True):
         """Returns the running server with that id. Raises LabError if there is none, or if it must

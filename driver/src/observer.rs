@@ -14,6 +14,12 @@ pub trait Observer<M: Machine> {
     /// Inspects the machine, for gauges. Called after the machine's actions were executed, at most
     /// four times a second.
     fn inspect(&mut self, now: Instant, machine: &M);
+
+    /// Returns whether an event has made the next inspection urgent.
+    #[doc(hidden)]
+    fn awaits_inspection(&self) -> bool {
+        false
+    }
 }
 
 /// An observer that does nothing.

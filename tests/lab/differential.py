@@ -54,7 +54,11 @@ class Script:
 
     def hold(self, sender: int, receiver: int) -> None:
         after = self.random.randrange(4)
+        if is_cut := self.random.random() < 0.2:
+            self.lines.append(f"{sender} cut {receiver}")
         self.lines.append(f"{sender} hold {receiver}" + (f" after {after}" if after else ""))
+        if is_cut:
+            self.lines.append(f"{sender} heal {receiver}")
         for _ in range(self.random.randint(1, 4)):
             self.say(sender)
             self.lines += self.random.choice([[], ["sleep 100"], ["sleep 300"]])

@@ -25,6 +25,8 @@ const WINDOW: Duration = Duration::from_millis(10_000);
 /// How long close reasons are counted for hints. A hint is logged at most once in that time for
 /// each reason and peer.
 const HINT_WINDOW: Duration = Duration::from_millis(60_000);
+/// Within this time, [`BURST`] events of the protocol cause an inspection at once.
+const CHANGE_WINDOW: Duration = Duration::from_millis(100);
 /// The number of kinds that are counted separately: two for each peer of the largest grid.
 const KINDS: usize = 2048;
 
@@ -63,6 +65,10 @@ pub(crate) struct Reporter {
     reasons: WindowCounter<(CloseReason, Option<u32>)>,
     /// The node's warnings at the last inspection.
     warnings: Vec<Warning>,
+    /// Whether the protocol has reported a change since then, which may have come with a warning.
+    has_changed: bool,
+    /// Limits the inspections that such changes cause.
+    changes: WindowCounter<()>,
     /// The node's count of refused connections at the last inspection.
     refused: u64,
     /// The time of the last call.
@@ -84,6 +90,8 @@ impl Reporter {
             kinds: WindowCounter::new(WINDOW, KINDS),
             reasons: WindowCounter::new(HINT_WINDOW, KINDS),
             warnings: Vec::new(),
+            has_changed: false,
+            changes: WindowCounter::new(CHANGE_WINDOW, 1),
             refused: 0,
             now: Instant::ZERO,
         }
@@ -215,6 +223,9 @@ impl<'a> Observer<Monitored<Secured<AnyServer<'a>>>> for Reporter {
         let kind = kind(event);
         let level = kind.level;
         let admitted = self.admits(kind);
+        self.has_changed |= level > Level::Debug
+            && matches!(event, NodeEvent::Protocol(_))
+            && self.changes.count(now, (), |_| {}) <= BURST;
         if let Some(metrics) = &self.metrics {
             metrics.record(event);
         }
@@ -264,7 +275,12 @@ impl<'a> Observer<Monitored<Secured<AnyServer<'a>>>> for Reporter {
         }
     }
 
+    fn awaits_inspection(&self) -> bool {
+        self.has_changed
+    }
+
     fn inspect(&mut self, now: Instant, machine: &Monitored<Secured<AnyServer<'a>>>) {
+        self.has_changed = false;
         self.now = now;
         self.peers.check(now);
         let server = self.server;

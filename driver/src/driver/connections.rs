@@ -215,7 +215,7 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
         }
         self.resumed.clear();
         self.report_store();
-        if self.now >= self.next_inspection {
+        if self.now >= self.next_inspection || self.observer.awaits_inspection() {
             self.next_inspection = self.now + INSPECTION_INTERVAL;
             self.observer.inspect(self.now, &self.machine);
         }

@@ -306,7 +306,7 @@ impl<R: Rules> Commit<R> {
         };
         let rank = work.rank;
         // Only those that have voted know the round.
-        let normal = !work.txns.is_empty();
+        let was_voted = !work.txns.is_empty();
         let mut others = work.servers.without(self.id);
         let report = self.ledger.report.clone();
         let (message, partly) = match (step, report) {
@@ -331,7 +331,7 @@ impl<R: Rules> Commit<R> {
                 others = others.iter().filter(|server| !has(server)).collect();
                 let txn = pending.round.txn;
                 let refused = pending.round.refused();
-                let message = if normal {
+                let message = if was_voted {
                     Message::PreCommitVoted(rank, txn, refused)
                 } else {
                     Message::PreCommit(rank, pending)
@@ -350,7 +350,7 @@ impl<R: Rules> Commit<R> {
                 } else {
                     None
                 };
-                let message = if normal && decision.commits() {
+                let message = if was_voted && decision.commits() {
                     Message::Commit(rank, decision.txn)
                 } else {
                     Message::Decide(rank, decision)

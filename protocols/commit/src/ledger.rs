@@ -107,8 +107,10 @@ impl Ledger {
     }
 
     /// Returns whether all that a group had decided by the rank `as_of` has been merged.
-    pub(crate) fn is_merged(&self, group: Option<Rank>, as_of: Option<Rank>) -> bool {
-        group.and_then(|group| self.merged.get(&group).copied()) >= as_of
+    pub(crate) fn is_merged(&self, group: Rank, as_of: Rank) -> bool {
+        self.merged
+            .get(&group)
+            .is_some_and(|latest| *latest >= as_of)
     }
 
     pub(crate) fn store_merged(

@@ -334,6 +334,8 @@ pub struct Commit<R = Sound> {
     forwards: u64,
     /// A playlist that is being received.
     incoming: Option<Incoming>,
+    /// Whether groups merge. They do not in the replay of an earlier release.
+    merges: bool,
     merge: Option<Merge>,
     /// The warning of the last merge that replaced some URLs.
     replaced: Option<Arc<str>>,
@@ -481,6 +483,7 @@ impl<R: Rules> Protocol for Commit<R> {
             forwarded: BTreeMap::new(),
             forwards: 0,
             incoming: None,
+            merges: false,
             merge: None,
             replaced: None,
             held_state_req: None,
@@ -539,6 +542,13 @@ impl<R: Rules> Protocol for Commit<R> {
             for decision in last.decisions() {
                 cx.emit(CommitEvent::Decided { decision });
             }
+        }
+        self.merges =
+            cx.own_version() >= MERGES_SINCE && !self.has_injected_bug(Defect::MergeSkipped);
+        // No vote has announced the round of a merge.
+        let pending = self.ledger.report.pending.clone();
+        if let Some(pending) = pending.filter(|pending| pending.participants.is_empty()) {
+            self.run(cx, Deferred::EmitRecorded(pending));
         }
         self.grace = Some(self.grace_from(cx));
         self.seek_membership(cx);
@@ -666,7 +676,9 @@ impl<R: Rules> Protocol for Commit<R> {
                 few.then(|| format!("{members} of {servers} servers are members"))
             });
         }
-        let missing = self.missing();
+        let missing = self
+            .missing_of_own_group()
+            .unwrap_or_else(|| self.missing());
         Some(if missing.is_empty() {
             "not a member yet".into()
         } else {

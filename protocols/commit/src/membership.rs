@@ -5,7 +5,6 @@
 
 use crate::coordinator::{Kind, Origin};
 use crate::deferred::Deferred;
-use crate::merge::MERGES_SINCE;
 use crate::message::{Message, Mode, Status};
 use crate::rules::{Defect, Rules};
 use crate::servers::Servers;
@@ -95,7 +94,8 @@ impl<R: Rules> Commit<R> {
             status.mode == Mode::Member && self.awaits_merge(cx, id, status.grid)
         };
         self.mode == Mode::Member
-            || (led || self.statuses.iter().any(would_merge)) && !self.missing().is_empty()
+            || led && !self.missing().is_empty()
+            || self.statuses.iter().any(would_merge) && self.missing_of_own_group().is_some()
     }
 
     /// Handles a new connection to a peer.
@@ -157,7 +157,7 @@ impl<R: Rules> Commit<R> {
             && (status.rank > self.ledger.rank
                 || was_member
                 || has_strayed
-                || self.is_unmerged(cx, &status));
+                || self.is_unmerged(&status));
         let elected = self.elected_by(&status);
         if self.mode == Mode::Out && elected.is_some() {
             // This server is no member, which the members must know to elect another one.
@@ -500,7 +500,7 @@ impl<R: Rules> Commit<R> {
         for (&peer, status) in &self.statuses {
             let comes = !self.members.contains(peer)
                 && status.mode != Mode::Member
-                && !self.is_unmerged(cx, status);
+                && !self.is_unmerged(status);
             // Every pair must be linked, or a death could go unnoticed.
             let linked = |other: u32| {
                 self.members.contains(other)
@@ -512,7 +512,7 @@ impl<R: Rules> Commit<R> {
             if comes && status.alive.is_superset(&servers) && servers.iter().all(linked) {
                 servers.insert(peer);
                 // A position in another group says nothing about this group's playlist.
-                let is_foreign = cx.own_version() >= MERGES_SINCE
+                let is_foreign = self.merges
                     && status.grid != self.ledger.grid
                     && self.ledger.report.last.is_some();
                 let report = Some(status.report.clone()).filter(|_| !is_foreign);
@@ -569,8 +569,7 @@ impl<R: Rules> Commit<R> {
         }
         let all_met = self.statuses.len() as u32 + 1 == self.servers;
         // A peer with a slow disk is linked long before it sends its status.
-        let awaits_status =
-            cx.own_version() >= MERGES_SINCE && cx.alive().len() > self.statuses.len() + 1;
+        let awaits_status = self.merges && cx.alive().len() > self.statuses.len() + 1;
         if self.grace.is_some() && !all_met || awaits_status {
             return;
         }
@@ -641,8 +640,7 @@ impl<R: Rules> Commit<R> {
         // A group that has decided something resumes from its own logs, and merges the others later.
         let is_own = |status: &Status| status.grid == self.ledger.grid;
         let has_decided = |status: &Status| is_own(status) && status.report.may_have_decided();
-        let resumes = cx.own_version() >= MERGES_SINCE
-            && !self.has_injected_bug(Defect::MergeSkipped)
+        let resumes = self.merges
             && (self.ledger.report.may_have_decided() || self.statuses.values().any(has_decided));
         let reports = self.statuses.iter();
         let reports = reports.filter(|(id, status)| knows(**id) && (!resumes || is_own(status)));

@@ -39,29 +39,29 @@ pub(crate) struct Merge {
     donor: Option<u32>,
     /// The songs that are left, each with its URL.
     songs: VecDeque<(String, String)>,
-    /// The songs so far that had another URL in that group, as `SONG URL`.
-    replaced: Vec<String>,
 }
 
 impl<R: Rules> Commit<R> {
-    /// Returns whether a peer has decided something in another group that is not merged yet.
-    pub(crate) fn is_unmerged(&self, cx: &Cx<'_>, status: &Status) -> bool {
-        cx.own_version() >= MERGES_SINCE
-            && !self.has_injected_bug(Defect::MergeSkipped)
-            && status.grid != self.ledger.grid
-            && status.report.may_have_decided()
-            && !self.ledger.is_merged(status.grid, status.up_as_of)
+    /// Returns whether a log has decisions of another group than `grid` that are not merged yet.
+    fn needs_merge(&self, log: &Status, grid: Option<Rank>) -> bool {
+        self.merges
+            && log.grid != grid
+            && log.report.may_have_decided()
+            && log
+                .grid
+                .zip(log.up_as_of)
+                .is_some_and(|(group, rank)| !self.ledger.is_merged(group, rank))
+    }
+
+    /// Returns whether a peer's playlist must be merged before the peer is admitted.
+    pub(crate) fn is_unmerged(&self, status: &Status) -> bool {
+        self.needs_merge(status, self.ledger.grid)
     }
 
     /// Returns whether `member`, of the group `grid`, must merge this server's playlist before it
     /// may replace it.
     pub(crate) fn awaits_merge(&self, cx: &Cx<'_>, member: u32, grid: Option<Rank>) -> bool {
-        let ledger = &self.ledger;
-        cx.own_version().min(cx.version_of(member)) >= MERGES_SINCE
-            && !self.has_injected_bug(Defect::MergeSkipped)
-            && grid != ledger.grid
-            && ledger.report.may_have_decided()
-            && !ledger.is_merged(ledger.grid, ledger.up_as_of)
+        cx.version_of(member) >= MERGES_SINCE && self.needs_merge(&self.status(cx), grid)
     }
 
     /// Takes the next step of a merge, if there is one. Returns whether that has begun a task.
@@ -79,13 +79,6 @@ impl<R: Rules> Commit<R> {
         let is_done = |merge: &mut Merge| merge.donor.is_none() && merge.songs.is_empty();
         if let Some(merge) = self.merge.take_if(is_done) {
             self.handle_merged(cx, merge.group, merge.latest);
-            if !merge.replaced.is_empty() {
-                let text = format!(
-                    "two grids had the same songs, and these URLs were replaced in their merge: {}",
-                    merge.replaced.join(", ")
-                );
-                self.replaced = Some(text.into());
-            }
         }
         self.merge.is_none() && self.begin_merge(cx, rank)
     }
@@ -94,7 +87,7 @@ impl<R: Rules> Commit<R> {
     fn begin_merge(&mut self, cx: &mut Cx<'_>, rank: Rank) -> bool {
         let outsiders = self.statuses.iter();
         let outsiders = outsiders.filter(|(id, _)| !self.members.contains(**id));
-        let unmerged = outsiders.filter(|(_, status)| self.is_unmerged(cx, status));
+        let unmerged = outsiders.filter(|(_, status)| self.is_unmerged(status));
         let mut groups = unmerged.filter_map(|(_, status)| status.grid);
         let Some((group, (latest, donor))) =
             groups.find_map(|group| Some((group, self.final_log(group)?)))
@@ -110,7 +103,6 @@ impl<R: Rules> Commit<R> {
             latest,
             donor: Some(donor),
             songs: VecDeque::new(),
-            replaced: Vec::new(),
         });
         self.send(cx, donor, &Message::Pull(rank));
         false
@@ -159,6 +151,19 @@ impl<R: Rules> Commit<R> {
                 playlist.apply(&decision);
             }
             merge.donor = None;
+            let own = &self.ledger.playlist;
+            let differs = |(song, url): &(&str, &str)| own.get(song).is_some_and(|own| own != *url);
+            let replaced = playlist.iter().filter(differs);
+            let replaced: Vec<_> = replaced
+                .map(|(song, url)| format!("{song} {url}"))
+                .collect();
+            if !replaced.is_empty() {
+                let text = format!(
+                    "two grids had the same songs, and their merge drops these URLs: {}",
+                    replaced.join(", ")
+                );
+                self.replaced = Some(text.into());
+            }
             merge.songs = playlist.into_songs().collect();
             self.pump(cx);
         }
@@ -173,18 +178,14 @@ impl<R: Rules> Commit<R> {
         let mut bytes = 0;
         let mut reserved = 0;
         while let Some((song, url)) = merge.songs.front().cloned() {
-            match self.ledger.playlist.get(&song) {
-                Some(own) if own == url => {}
-                Some(_) => merge.replaced.push(format!("{song} {url}")),
-                None => {
-                    let op = Op::Add { song, url };
-                    bytes += op.len() + OP_OVERHEAD;
-                    if bytes > ROUND_MAX || !self.ledger.playlist.has_room(&op, reserved) {
-                        break;
-                    }
-                    reserved += playlist::added_cost(&op);
-                    ops.push(op);
+            if self.ledger.playlist.get(&song).is_none() {
+                let op = Op::Add { song, url };
+                bytes += op.len() + OP_OVERHEAD;
+                if bytes > ROUND_MAX || !self.ledger.playlist.has_room(&op, reserved) {
+                    break;
                 }
+                reserved += playlist::added_cost(&op);
+                ops.push(op);
             }
             merge.songs.pop_front();
         }
@@ -193,7 +194,7 @@ impl<R: Rules> Commit<R> {
 
     /// Records that a group is merged up to `latest`, and tells the peers if that is news.
     pub(crate) fn handle_merged(&mut self, cx: &mut Cx<'_>, group: Rank, latest: Rank) {
-        if !self.ledger.is_merged(Some(group), Some(latest)) {
+        if !self.ledger.is_merged(group, latest) {
             self.ledger.store_merged(cx, group, latest);
             for peer in cx.alive().into_iter().filter(|peer| *peer != self.id) {
                 self.send_merged(cx, peer);

@@ -4,7 +4,6 @@
 
 use crate::coordinator::{Kind, Work};
 use crate::deferred::Deferred;
-use crate::merge::MERGES_SINCE;
 use crate::message::{Message, Mode};
 use crate::round::Report;
 use crate::rules::{Defect, Rules};
@@ -195,7 +194,7 @@ impl<R: Rules> Commit<R> {
         let servers = work.servers.clone();
         work.step = Step::Install;
         work.waiting = servers.clone();
-        if cx.own_version() >= MERGES_SINCE {
+        if self.merges {
             // A server that has lost its disk may form a group at the same rank again.
             let number = rank.number.wrapping_add(self.incarnation);
             self.ledger.grid.get_or_insert(Rank { number, ..rank });

@@ -55,6 +55,12 @@ impl<R: Rules> Commit<R> {
         Some((rank, self.away(last)))
     }
 
+    /// Returns those servers for this server's own group, if there are any.
+    pub(crate) fn missing_of_own_group(&self) -> Option<Servers> {
+        let (_, missing) = self.missing_of(self.ledger.grid?)?;
+        Some(missing).filter(|missing| !missing.is_empty())
+    }
+
     fn away(&self, servers: impl Iterator<Item = u32>) -> Servers {
         let is_away = |&server: &u32| server != self.id && !self.statuses.contains_key(&server);
         servers.filter(is_away).collect()
@@ -119,6 +125,23 @@ impl<R: Rules> Commit<R> {
             };
             decided.contains(grid) || !logs.iter().any(has_moved)
         });
+        if self.merges && !decided.is_empty() {
+            // One group resumes, and merges the others later. A group may be merged already if one
+            // of its last servers has decided something elsewhere.
+            let can_resume = |grid: Rank, rank: Rank, up: &Servers| {
+                up.iter()
+                    .chain([rank.coordinator(self.servers)])
+                    .all(|server| {
+                        let log = logs.iter().find(|log| log.server == server);
+                        log.is_some_and(|log| log.grid == Some(grid) || !log.may_have_decided)
+                    })
+            };
+            let best = grids
+                .iter()
+                .max_by_key(|&(&grid, &(rank, up))| (can_resume(grid, rank, up), rank));
+            let (&best, _) = best?;
+            grids.retain(|grid, _| *grid == best);
+        }
         let latest = grids.values().map(|(latest, _)| *latest).max()?;
         let next = latest.coordinator(self.servers);
         // If that coordinator has lost its disk, any server may know the most, so wait for all.

@@ -67,7 +67,11 @@ fn a_merge_keeps_all_songs_and_names_the_replaced_ones() {
                 assert_eq!(newcomer.url("gone"), None);
             }
             assert_playlists(&grid, &MERGED);
-            assert!(warnings(&grid).ends_with(": both old"), "{}", warnings(&grid));
+            assert!(
+                warnings(&grid).ends_with(": both old"),
+                "{}",
+                warnings(&grid)
+            );
         }
     }
 }
@@ -83,6 +87,19 @@ fn a_merge_is_remembered_after_a_total_failure() {
         start(&mut grid, 2);
         start(&mut grid, 0);
         assert_playlists(&grid, &[MERGED[0], MERGED[2], MERGED[3]]);
+    }
+}
+
+#[test]
+fn a_grid_recovers_while_a_server_of_the_other_waits() {
+    for seed in 0..ORDERS {
+        let mut grid = two_grids(seed);
+        start(&mut grid, 0);
+        kill(&mut grid, 2);
+        start(&mut grid, 2);
+        commit(&mut grid, 2, &["add own u"]);
+        start(&mut grid, 1);
+        assert_playlists(&grid, &MERGED);
     }
 }
 
@@ -125,6 +142,9 @@ fn a_merge_that_does_not_fit_waits_for_room() {
     assert_eq!(warnings(&grid), "");
     for at in 0..2 {
         let server = grid.server(at).expect("it runs").protocol();
-        assert_eq!((server.songs().count(), server.members().iter().count()), (count, 2));
+        assert_eq!(
+            (server.songs().count(), server.members().iter().count()),
+            (count, 2)
+        );
     }
 }

@@ -320,13 +320,18 @@ impl Judge {
         self.up_sets.as_ref()?.grid_of(txn.term)
     }
 
+    fn grid_at(&self, host: Host) -> Grid {
+        self.up_sets.as_ref()?.grid_at(host)
+    }
+
     /// Handles a YES vote or a pre-commit that a server recorded.
     fn recorded(&mut self, step: u64, host: Host, pending: &Pending) -> Result<(), Violation> {
         let txn = pending.txn;
         let song = pending.op.song();
         let grid = self.grid_of(txn);
         let is_copy = pending.participants.is_empty();
-        if is_copy && !self.grids.has_begun(txn) {
+        // A server that has restarted may report a copy long after it has made it.
+        if is_copy && !self.grids.has_begun(txn) && self.current.contains(&host) {
             self.sometimes.hit("merged a song");
             let op = &pending.op;
             Violation::unless(self.grids.may_copy(grid, op), MERGE, [step], || {
@@ -446,21 +451,22 @@ impl Judge {
         are_all_up: bool,
     ) -> Result<(), Violation> {
         let step = context.step;
-        let grid = self.up_sets.as_ref().and_then(|sets| sets.grid_at(host));
+        let grid = self.grid_at(host);
         let expected = self.grids.playlist(grid);
         Violation::unless(*playlist == expected, DURABILITY, [step], || {
             format!("at the end server {host} has {playlist:?}, but {expected:?} was committed")
         })?;
-        let Some((song, added)) = self.grids.lost_song(playlist) else {
-            return Ok(());
-        };
-        Violation::unless(
-            !are_all_up && self.grids.is_split(),
-            DURABILITY,
-            [added, step],
-            || format!("at the end server {host} lacks {song}, which another grid has committed"),
-        )?;
-        self.sometimes.excuse(DURABILITY, TWO_GRIDS, context.now);
+        for (song, origin, added) in self.grids.lost_songs(playlist) {
+            // A merge waits for the servers of that grid, and they may wait for any other.
+            let is_pending = !are_all_up
+                && (0..self.hosts)
+                    .map(Host)
+                    .any(|other| origin != grid && self.grid_at(other) == origin);
+            Violation::unless(is_pending, DURABILITY, [added, step], || {
+                format!("at the end server {host} lacks {song}, which another grid has committed")
+            })?;
+            self.sometimes.excuse(DURABILITY, TWO_GRIDS, context.now);
+        }
         Ok(())
     }
 
@@ -507,10 +513,9 @@ impl Judge {
             None => {
                 lists.len() == live.len()
                     || are_all_up
-                    || !self.grids.is_split()
-                        && self
-                            .last_to_fail
-                            .is_some_and(|host| self.up.contains(&host))
+                    || self
+                        .last_to_fail
+                        .is_some_and(|host| self.up.contains(&host))
             }
             Some(faults) => {
                 let acceptors = live
@@ -525,13 +530,20 @@ impl Judge {
                 .excuse(TERMINATION, Cause::TOO_FEW_SERVERS, context.now);
             return Ok(());
         }
-        for (host, server) in &live {
-            Violation::unless(server.participates(), TERMINATION, [step], || {
+        let mut outsiders = BTreeSet::new();
+        for (host, _) in live.iter().filter(|(_, server)| !server.participates()) {
+            let is_foreign =
+                |(member, ..): &(Host, _, _)| self.grid_at(*member) != self.grid_at(*host);
+            let awaits_merge =
+                !are_all_up && self.grids.is_split() && lists.first().is_some_and(is_foreign);
+            Violation::unless(awaits_merge, TERMINATION, [step], || {
                 format!("enough servers are back, but server {host} does not participate")
             })?;
+            self.sometimes.excuse(TERMINATION, TWO_GRIDS, context.now);
+            outsiders.insert(*host);
         }
         for (client, (song, said)) in &self.unanswered {
-            let excused = !self.up.contains(&client.host);
+            let excused = !self.up.contains(&client.host) || outsiders.contains(&client.host);
             Violation::unless(excused, TERMINATION, [*said], || {
                 let host = client.host;
                 format!("server {host} did not answer the add of {song}")

@@ -171,8 +171,8 @@ impl Commands for Clients {
         if self.works_alone && builder.families.crash && host.0 + 1 == builder.plan.hosts {
             let choice = builder.choice.on("scenario");
             match choice.below(10) {
-                0..2 => add_newcomer(builder, choice),
-                2..4 => add_cascade(builder, choice),
+                0..3 => add_newcomer(builder, choice),
+                3..5 => add_cascade(builder, choice),
                 _ => {}
             }
         }

@@ -23,6 +23,12 @@ struct Transaction {
     is_committed: Option<bool>,
 }
 
+impl Transaction {
+    const fn is_add(&self) -> bool {
+        matches!(self.op, Op::Add { .. })
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Grids {
     /// In the order of their slots.
@@ -91,19 +97,31 @@ impl Grids {
         })
     }
 
-    /// Returns a song that `playlist` lacks, although a client's add of it was committed and no grid
-    /// has begun to delete it since. The number is the step of that add.
-    pub(super) fn lost_song(&self, playlist: &Playlist) -> Option<(&str, u64)> {
-        let adds = self.committed();
-        let adds = adds.filter(|each| !each.is_copy && matches!(each.op, Op::Add { .. }));
-        let mut absent = adds.filter(|add| !playlist.contains_key(add.op.song()));
-        let lost = absent.find(|add| {
-            !self.transactions.values().any(|other| {
-                matches!(&other.op, Op::Delete { song } if song == add.op.song())
-                    && other.is_committed != Some(false)
-                    && other.began > add.began
+    /// Returns the songs that `playlist` lacks, although a client's add of each was committed, and no
+    /// grid that had the song has begun to delete it since. Each comes with the grid and the step of
+    /// that add.
+    pub(super) fn lost_songs(&self, playlist: &Playlist) -> Vec<(String, Grid, u64)> {
+        let possible = |song: &str, is_add: bool| {
+            let all = self.transactions.values();
+            let changes = all.filter(|each| each.op.song() == song && each.is_add() == is_add);
+            changes
+                .filter(|each| each.is_committed != Some(false))
+                .collect::<Vec<_>>()
+        };
+        let is_deleted = |add: &Transaction| {
+            let adds = possible(add.op.song(), true);
+            possible(add.op.song(), false).iter().any(|delete| {
+                delete.began > add.began
+                    && adds
+                        .iter()
+                        .any(|own| own.grid == delete.grid && own.began < delete.began)
             })
-        });
-        lost.map(|add| (add.op.song(), add.began))
+        };
+        let adds = self
+            .committed()
+            .filter(|each| each.is_add() && !each.is_copy);
+        adds.filter(|add| !playlist.contains_key(add.op.song()) && !is_deleted(add))
+            .map(|add| (add.op.song().into(), add.grid, add.began))
+            .collect()
     }
 }

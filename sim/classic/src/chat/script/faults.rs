@@ -15,6 +15,8 @@ const SILENCE_LIMIT: Duration = Duration::from_millis(2000);
 const STRANGER_LIMIT: Duration = Duration::from_millis(1000);
 /// How long a server may take to send a broadcast to its peers.
 const SEND_LIMIT: Duration = Duration::from_millis(100);
+/// About how long master.py needs to learn the heartbeats.
+const LEARNING: Duration = Duration::from_millis(1500);
 /// How often a sleeping master looks for the end of a countdown.
 const TICK: Duration = Duration::from_micros(100);
 /// The number of connections of a flood, which are a server's clients from 1. Client 0 is the master.
@@ -26,8 +28,8 @@ pub(super) const STRANGER: u8 = FLOOD + 1;
 #[derive(Default)]
 pub(super) struct Faults {
     paused: BTreeSet<u16>,
-    /// Whether two servers have been awake at a request or a hold.
-    has_had_peers: bool,
+    /// Until then, no hold counts messages.
+    knows_heartbeats: bool,
     cuts: BTreeSet<(u16, u16)>,
     /// Includes the holds that still wait for their countdown.
     holds: BTreeSet<(u16, u16)>,
@@ -90,12 +92,22 @@ impl Faults {
 }
 
 impl Master<'_> {
-    /// Notes a request, from which on messages count. A hold counts only once two servers have run
-    /// together, because master.py must have seen their heartbeats.
+    /// Notes a request, from which on messages count.
     pub(super) fn begin_counting(&mut self) {
-        self.faults.has_had_peers |= self.awake().len() > 1;
+        if !self.faults.countdowns.is_empty() {
+            self.learn_heartbeats();
+        }
         for ((_, to), countdown) in &mut self.faults.countdowns {
-            countdown.has_begun |= to.is_none() || self.faults.has_had_peers;
+            countdown.has_begun |= to.is_none() || self.faults.knows_heartbeats;
+        }
+    }
+
+    /// Waits as `lab/counting.py` does, the first time that two servers are connected.
+    fn learn_heartbeats(&mut self) {
+        let is_linked = |id| self.reachable(id).len() > 1;
+        if !self.faults.knows_heartbeats && self.awake().into_iter().any(is_linked) {
+            self.faults.knows_heartbeats = true;
+            self.sleep(LEARNING);
         }
     }
 
@@ -155,11 +167,11 @@ impl Master<'_> {
             }
             Fault::Hold { to, after } => {
                 let pair = self.find_link(id, to)?;
+                self.learn_heartbeats();
                 require(
                     self.faults.holds.insert(pair),
                     "a link that is not held yet",
                 )?;
-                self.faults.has_had_peers |= self.awake().len() > 1;
                 match after {
                     0 => self.apply(Change::Clog(direction(pair, false))),
                     _ => self.faults.count_down(pair.0, Some(pair.1), after),
