@@ -132,6 +132,8 @@ pub(crate) struct Client {
     /// Input that was read but cannot be handled yet. Bounded by one line, plus [`CHUNK_SIZE`]
     /// bytes, plus one read of the driver.
     pub(crate) unprocessed: Vec<u8>,
+    /// Whether the client has sent a malformed frame, and is dismissed once it is owed no reply.
+    pub(crate) is_malformed: bool,
     /// Whether the client has closed its sending side.
     pub(crate) finished: bool,
     /// Whether the client has closed its sending side while a reply from the protocol is
@@ -358,6 +360,7 @@ impl Clients {
             blocked: false,
             throttled: false,
             unprocessed: Vec::new(),
+            is_malformed: false,
             finished: false,
             awaits_reply: false,
             gone: false,

@@ -724,6 +724,17 @@ impl<E> Context<'_, E> {
         self.mesh.messages
     }
 
+    /// Returns whether the server replays a recording of a release before this one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_older_than(&self, release: [u32; 3]) -> bool {
+        let numbers = self.mesh.release.split('.');
+        self.mesh.release != crate::mesh::RELEASE
+            && numbers
+                .map_while(|number| number.parse::<u32>().ok())
+                .lt(release)
+    }
+
     /// Returns whether this server has lost its disk: it started empty, but a peer remembers an
     /// earlier state. The server may then have forgotten promises to its peers. The value changes
     /// only during a handshake, just before [`Protocol::peer_version`] is called.

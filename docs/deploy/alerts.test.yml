@@ -47,9 +47,10 @@ tests:
       - {series: 'chatroom_disk_size_bytes{instance="b"}', values: "100x10"}
       - {series: 'chatroom_disk_missing_bytes{instance="a"}', values: "3145728x10"}
       - {series: 'chatroom_disk_missing_bytes{instance="b"}', values: "0x5 1024 0x4"}
-      - {series: 'chatroom_used_bytes{instance="a", agent="store/0"}', values: "16x10"}
-      - {series: 'chatroom_used_bytes{instance="a", agent="store/1"}', values: "20x10"}
-      - {series: 'chatroom_used_bytes{instance="b", agent="store/0"}', values: "30x10"}
+      - {series: 'chatroom_disk_state_bytes{instance="a"}', values: "36x10"}
+      - {series: 'chatroom_disk_state_bytes{instance="b"}', values: "30x10"}
+      - {series: 'chatroom_disk_headroom_bytes{instance="a"}', values: "4x10"}
+      - {series: 'chatroom_disk_headroom_bytes{instance="b"}', values: "10x10"}
       - {series: 'chatroom_disk_refuses_writes{instance="a"}', values: "1x10"}
       - {series: 'chatroom_disk_refuses_writes{instance="b"}', values: "0x5 1 0x4"}
       - {series: 'chatroom_rewrite_pending_seconds{instance="a"}', values: "3300+60x10"}

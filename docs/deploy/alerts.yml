@@ -89,7 +89,7 @@ groups:
           description: Find folders with many files with `du --inodes`, and delete some. A server exits when it cannot create a file.
       # A state needs two and a half times its size, so writes stop while much of the disk is free.
       - alert: ChatroomStateOutgrowsDisk
-        expr: 2.5 * sum without (agent) (chatroom_used_bytes) / chatroom_disk_size_bytes > 0.8
+        expr: chatroom_disk_state_bytes / (chatroom_disk_state_bytes + chatroom_disk_headroom_bytes) > 0.8
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -160,6 +160,9 @@ impl Change {
         let (Self::Plan(target) | Self::Apply { target, .. }) = self;
         let mut grid = Operator::new(target)?;
         let (version, steps) = grid.plan()?;
+        if let Self::Plan(_) = self {
+            grid.file.warn_of_group_agents();
+        }
         for name in &target.delete_type {
             if !steps.iter().any(|step| step.deletes(name)) {
                 print_line(grid.why_not_deleted(name))?;

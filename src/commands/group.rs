@@ -226,9 +226,12 @@ const MAX_AGENTS: usize = 8;
 fn disk(member: &Member) -> Option<String> {
     let missing: u64 = member.field("disk-missing-bytes")?.parse().ok()?;
     let states = member.list("disk").join(", ").replace('-', " ");
-    Some(match missing.div_ceil(1 << 20) {
-        0 => states,
-        mib => format!("{states}: {mib} MiB missing"),
+    let headroom = member.field("disk-headroom-bytes");
+    let headroom = headroom.and_then(|bytes| bytes.parse::<u64>().ok());
+    Some(match (missing.div_ceil(1 << 20), headroom) {
+        (0, None) => states,
+        (0, Some(bytes)) => format!("{states}: room for {} MiB more", bytes >> 20),
+        (mib, _) => format!("{states}: {mib} MiB missing"),
     })
 }
 
@@ -345,6 +348,13 @@ id  address          version  sees   newest link  slowest link  bytes behind
         let group = Group::new(vec![member(0, Some(Ok(status)))]);
         let expected = "writes refused, maintenance waits: 2 MiB missing";
         assert!(group.table().ends_with(expected), "{}", group.table());
+    }
+
+    #[test]
+    fn a_low_disk_is_shown_with_its_headroom() {
+        let status = "id=0 disk=[low] disk-missing-bytes=0 disk-headroom-bytes=9437184";
+        let table = Group::new(vec![member(0, Some(Ok(status)))]).table();
+        assert!(table.ends_with("low: room for 9 MiB more"), "{table}");
     }
 
     #[test]

@@ -69,8 +69,9 @@ JSON
 
     Either may have these, while disk space is short:
 
-    disk              any of writes-refused, low (but other servers have room), maintenance-waits
+    disk              any of writes-refused, low (from 80 % of what it holds), maintenance-waits
     disk-missing-bytes  how much more must be free on this server's disk
+    disk-headroom-bytes  by how much this server's state may still grow
 
 EXIT STATUS
     0  every server that was asked answered and is ready, and all see each other

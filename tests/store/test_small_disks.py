@@ -94,6 +94,15 @@ class Agents(unittest.TestCase):
         until(lambda: grid.run("grid", "apply", split).returncode == 0, "the split")
         self.assertEqual(grid.ask(2, "get k7"), f"value {value(7)}")
 
+    def test_a_new_replica_checks_the_disk_of_its_server(self) -> None:
+        single = SHARDED.replace("voters = 3", "voters = 1\nservers = [0]")
+        grid = Grid(self, 3, single)
+        grid.launch_all()
+        grid.fill()
+        grid.write("", SHARDED, name="grown.toml")
+        grid.disks.leave_free(20 * MIB, 2)
+        grid.await_refusal(2, "grid", "plan", grid.folder / "grown.toml")
+
     def test_a_restore_checks_every_disk(self) -> None:
         old, new = Grid(self, 3, SHARDED), Grid(self, 3, SHARDED)
         old.launch_all()

@@ -50,6 +50,15 @@ pub(crate) struct AgentTables {
 }
 
 impl AgentTables {
+    /// Returns the name of a group agent, if there is one among agents of these `types`.
+    pub(crate) fn group_agent(&self, types: &[AgentType]) -> Option<&str> {
+        let is_group = |agent: &&AgentSpec| {
+            let mut types = types.iter();
+            types.any(|kind| kind.name == agent.kind && kind.is_group())
+        };
+        self.agents.iter().find(is_group).map(|agent| &*agent.name)
+    }
+
     /// Reads the `[agent.NAME]` tables. `zones` holds the zone of each server, by id.
     pub(crate) fn read(
         source: &Source<'_>,

@@ -74,6 +74,18 @@ impl GridFile {
         Ok(self.all_agents(types)?.without_groups())
     }
 
+    /// Warns if a group agent raises the memory that the other agents need.
+    #[doc(hidden)]
+    pub fn warn_of_group_agents(&self) {
+        if let Some(name) = self.agents.group_agent(&crate::agent_types::types()) {
+            let failure = Failure::usage(
+                format!("beside the group agent {name}, a server keeps all agents' logs in memory"),
+                "provide 6 times the state as memory instead of 3, or give it a grid of its own",
+            );
+            failure.at(self.host.path()).warn();
+        }
+    }
+
     pub(crate) fn all_agents(&self, types: &[AgentType]) -> Result<Composition, Failure> {
         let hint = "`grid types` lists the types that this program has, docs/services/agents.md in \
                     Chatroom's source describes all settings";

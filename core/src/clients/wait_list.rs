@@ -26,7 +26,7 @@ pub(crate) enum Wait {
     AnySlot,
     /// Its turn to complete a large request while memory is short.
     Memory,
-    /// The protocol to owe it nothing more, after it has closed its sending side.
+    /// The protocol to owe it nothing more, after it has closed its sending side or sent a malformed frame.
     Reply,
     /// An event of this client alone: it reads its output, or the protocol stops throttling it.
     OwnEvent,

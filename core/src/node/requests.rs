@@ -92,9 +92,12 @@ impl AnyNode<'_> {
     }
 
     /// Lets a client's first byte decide whether it sends lines or frames. Returns the client, unless
-    /// it has sent nothing yet or is closed.
+    /// it has sent nothing yet, or its input is ignored.
     fn choose_framing(&mut self, conn: Conn, bytes: &[u8]) -> Option<&mut Client> {
-        let client = self.clients.get_mut(conn)?;
+        let client = self
+            .clients
+            .get_mut(conn)
+            .filter(|client| !client.is_malformed)?;
         if client.framed.is_none() {
             bytes.first()?;
             if foreign::is_tls(bytes) {
@@ -146,10 +149,7 @@ impl AnyNode<'_> {
                     continue;
                 }
                 Err(NoFrame::NoLength) => {
-                    let why = "invalid frame: expected LENGTH-BYTES, as in 6-status";
-                    let reason = CloseReason::Malformed;
-                    let code = ErrorCode::Invalid;
-                    self.clients.dismiss(&mut self.out, conn, reason, code, why);
+                    self.refuse_malformed(conn);
                     break;
                 }
             };
@@ -184,6 +184,24 @@ impl AnyNode<'_> {
             }
         }
         ControlFlow::Continue(())
+    }
+
+    /// Ends a connection whose frames can no longer be told apart. Its error promises that a request
+    /// had no effect, so it must not take the place of an earlier request's reply.
+    #[cold]
+    fn refuse_malformed(&mut self, conn: Conn) {
+        if !self.protocol.owes(conn) {
+            let why = "invalid frame: expected LENGTH-BYTES, as in 6-status";
+            let out = &mut self.out;
+            let code = ErrorCode::Invalid;
+            self.clients
+                .dismiss(out, conn, CloseReason::Malformed, code, why);
+        } else if let Some(client) = self.clients.get_mut(conn) {
+            client.is_malformed = true;
+            // This ends a subscription.
+            self.needs_flush |= self.protocol.client_finished(conn);
+            self.clients.pause(&mut self.out, conn);
+        }
     }
 
     /// Refuses a line, or a frame of `length` bytes, that is too long. Breaks if it has closed the
@@ -410,6 +428,13 @@ impl AnyNode<'_> {
         } = *client;
         if client.is_dismissed() {
             return Some(Wait::OwnEvent);
+        }
+        if client.is_malformed {
+            if self.protocol.owes(conn) {
+                return Some(Wait::Reply);
+            }
+            self.refuse_malformed(conn);
+            return Some(Wait::Check);
         }
         if client.waits_for_slot() && !self.clients.assign_slot(&mut self.out, conn, is_operator) {
             return Some(if is_operator {

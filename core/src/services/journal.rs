@@ -205,7 +205,7 @@ impl Journal {
 
     /// Returns the records that were recovered for a volume, with their numbers. Discarded ones may
     /// be among them, but none is missing between two others.
-    pub(super) fn recovered(&mut self, volume: usize) -> Vec<(u64, Vec<u8>)> {
+    pub(super) fn recovered(&mut self, volume: usize) -> Vec<(u64, &[u8])> {
         let at = &self.volumes[volume].at;
         let mut from = at.last_key_value().map_or(0, |(last, _)| *last);
         while from > 0 && at.contains_key(&(from - 1)) {
@@ -217,7 +217,6 @@ impl Journal {
             record(at)
                 .and_then(parse)
                 .map_or(&[][..], |(.., body)| body)
-                .to_vec()
         };
         let at = &self.volumes[volume].at;
         at.iter().map(|(number, at)| (*number, body(*at))).collect()
@@ -430,7 +429,7 @@ mod tests {
                             let first = found.first().map_or(next, |(number, _)| *number);
                             prop_assert!(first as usize <= *discarded || records.is_empty());
                             for (number, (at, record)) in (first..).zip(&found) {
-                                prop_assert_eq!((*at, record), (number, &records[number as usize]));
+                                prop_assert_eq!((*at, *record), (number, &records[number as usize][..]));
                             }
                             prop_assert_eq!(first + found.len() as u64, next);
                             durable[at] = next;

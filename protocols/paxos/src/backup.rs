@@ -90,7 +90,9 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         let mut skipped = 0;
         for (slot, value) in self.consensus.accepted().filter(|_| alone) {
             if slot == state.next {
-                state.apply(window, value, |_, _| undecided += 1);
+                state.apply(window, value, |_, _, reply| {
+                    undecided += u64::from(reply.is_some())
+                });
             } else if slot > state.next {
                 skipped += value.commands().count();
             }

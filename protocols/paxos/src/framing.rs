@@ -60,6 +60,33 @@ impl Framing {
         cx.publish(&[before.as_bytes(), head, command, after]);
     }
 
+    /// Answers a query from the state as it is, and returns about how many bytes that has queued.
+    pub(crate) fn answer<S: StateMachine>(
+        self,
+        cx: &mut Cx<'_>,
+        machine: &S,
+        client: Conn,
+        query: &str,
+    ) -> usize {
+        if cx.is_framed(client) {
+            let frame = machine.read_frame(query);
+            self.reply_frame::<S>(cx, client, &frame);
+            return frame.len();
+        }
+        let answer = machine.read(query);
+        if answer.head.starts_with("error ") {
+            self.reply::<S>(cx, client, &answer.head);
+        } else {
+            let length = answer.head.len() as u64 + (answer.to - answer.from);
+            let (before, after) = self.delimiters(length);
+            cx.reply(client, before.as_bytes());
+            cx.reply(client, answer.head.as_bytes());
+            cx.reply_shared(client, answer.from, answer.to);
+            cx.reply(client, after);
+        }
+        answer.head.len()
+    }
+
     /// Sends the body of a frame, which may be an error, to a client that sends frames.
     pub(crate) fn reply_frame<S: StateMachine>(self, cx: &mut Cx<'_>, client: Conn, body: &[u8]) {
         if body.starts_with(b"error ") {

@@ -58,6 +58,7 @@ extern crate std;
 mod announcement;
 mod audit;
 mod backup;
+mod carried;
 mod change;
 mod chat_room;
 mod command;
@@ -616,7 +617,6 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
             return;
         }
         self.review_declined(cx);
-        self.measure_space(cx);
         self.review_space(cx);
         let mut disk = self.journal.check_disk(cx);
         disk.is_full |= self.must_spare_disk(cx);

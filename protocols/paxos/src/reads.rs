@@ -5,13 +5,14 @@
 //! between clients, in passes with a byte budget, so that large replies cannot starve other work.
 //!
 //! A client is *blocked* while it has unanswered queries: its later commands are held back until
-//! then.
+//! then, unless a write can [carry](crate::carried) the queries.
 
+use crate::carried::{self, Carried};
 use crate::change::MembershipRequest;
 use crate::message::{Message, PaxosMessage};
 use crate::reasons::Unanswered;
 use crate::requests::{OVERHEAD, RETRY};
-use crate::rules::Rules;
+use crate::rules::{Defect, Rules};
 use crate::{Command, Cx, ErrorCode, Paxos};
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
@@ -39,6 +40,7 @@ pub(crate) struct Reads {
     /// The queries that wait for a read index or for the log to be applied, in order of arrival.
     queue: VecDeque<Read>,
     pub(crate) requests: Requests,
+    pub(crate) carried: Carried,
     /// The watches that wait for a change, at most one for each client.
     pub(crate) watches: Watches<Conn, Read>,
     /// The blocked clients that have closed their sending side, and whose watches must be taken out
@@ -92,6 +94,8 @@ struct Blocked {
     is_finished: bool,
     /// The commands behind the queries, which take effect after them.
     held: VecDeque<Held>,
+    /// The weight of the queries, once a write has been found able to carry them.
+    weight: usize,
 }
 
 /// A command held back until its client's earlier queries are answered, and its arrival time.
@@ -214,7 +218,7 @@ impl Reads {
     }
 
     pub(crate) const fn are_full(&self) -> bool {
-        self.size >= MAX_HELD || self.has_backlog && self.due >= MAX_DUE
+        self.size + self.carried.size() >= MAX_HELD || self.has_backlog && self.due >= MAX_DUE
     }
 
     /// Returns whether a client waits for an answer.
@@ -224,6 +228,20 @@ impl Reads {
 }
 
 impl Read {
+    /// Returns the query if it is one of the service's that never waits for a change.
+    fn plain_query(&self) -> Option<&str> {
+        match &self.query {
+            Query::Service(query) if self.watch.is_none() => {
+                Some(query.as_str()).filter(|query| !query.starts_with(crate::backup::QUERY))
+            }
+            Query::Service(_)
+            | Query::Alive
+            | Query::Status
+            | Query::Refused(_)
+            | Query::Change(_) => None,
+        }
+    }
+
     fn short_deadline(&self) -> Instant {
         self.waits_until.min(self.arrived + DEFAULT_WAIT)
     }
@@ -264,8 +282,9 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         since: Instant,
     ) {
         let after = self.requests.last_of(client);
-        let settled =
-            !self.reads.blocks(client) && (after.is_none() || consistency == Consistency::Local);
+        let settled = !self.reads.blocks(client)
+            && (after.is_none()
+                || consistency == Consistency::Local && !self.reads.carried.has(client));
         let slot = match consistency {
             Consistency::Local | Consistency::ReadYourWrites if settled => {
                 return self.answer_query(cx, client, &query);
@@ -322,15 +341,82 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         command: Command<'a>,
     ) -> Option<Command<'a>> {
         self.unpark_watch(cx.now(), client);
-        let Some(blocked) = self.reads.blocked.get_mut(&client) else {
+        let Some(blocked) = self.reads.blocked.get(&client) else {
             return Some(command);
         };
-        if blocked.held.is_empty() && blocked.admits(&command) {
+        if blocked.held.is_empty()
+            && (blocked.admits(&command) || self.can_carry(cx, client, &command))
+        {
             return Some(command);
         }
         self.reads.size += command.size();
+        let blocked = self.reads.blocked.entry(client).or_default();
         blocked.held.push_back(Held(command.into_owned(), cx.now()));
         None
+    }
+
+    /// Returns whether a command is a write that can carry all open queries of its client.
+    fn can_carry(&mut self, cx: &Cx<'_>, client: Conn, command: &Command<'_>) -> bool {
+        let machine = &self.state.machine;
+        let Reads {
+            queue,
+            blocked,
+            carried,
+            ..
+        } = &mut self.reads;
+        let Some(blocked) = blocked.get_mut(&client) else {
+            return false;
+        };
+        // Only the store is known to have no long polls besides its watches.
+        if machine.change_log().is_none()
+            || !matches!(command, Command::Service(Request::Command(_)))
+            || !blocked.is_open
+            || !blocked.due.is_empty()
+            || cx.is_backpressured(client)
+            || cx.is_older_than(carried::SINCE)
+        {
+            return false;
+        }
+        let own = queue.iter().rev().filter(|read| read.client == client);
+        let queries = own.take(blocked.queries).map(Read::plain_query);
+        if queries.clone().flatten().count() < blocked.queries {
+            return false;
+        }
+        let weight = carried.weigh(machine, client, queries.flatten());
+        blocked.weight = weight.unwrap_or(0);
+        weight.is_some()
+    }
+
+    /// Hands a client's open queries, if it has any, to its write with the sequence number `write`.
+    pub(crate) fn carry_reads(&mut self, cx: &mut Cx<'_>, client: Conn, write: u64) {
+        let reads = &mut self.reads;
+        let Some(blocked) = reads.blocked.remove(&client) else {
+            return;
+        };
+        let mut queries = Vec::new();
+        let mut end = reads.queue.len();
+        while queries.len() < blocked.queries {
+            let is_own = |read: &Read| read.client == client;
+            end = reads
+                .queue
+                .range(..end)
+                .rposition(is_own)
+                .expect("it is queued");
+            if let Some(Read { query, .. }) = reads.queue.remove(end) {
+                reads.size -= query.size();
+                let Query::Service(query) = query else {
+                    unreachable!("only the service's queries are carried");
+                };
+                queries.push(query);
+            }
+        }
+        queries.reverse();
+        reads.carried.insert(write, client, queries, blocked.weight);
+        if self.rules.breaks(Defect::ReadOvertakesWrite) {
+            reads
+                .carried
+                .answer(cx, (&self.state.machine, self.framing), write);
+        }
     }
 
     /// Requests a read index for the queries that arrived since the last request. Only one request
@@ -566,17 +652,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
                 if cx.is_framed(client) {
                     return self.answer_frame(cx, client, query);
                 }
-                let answer = self.state.machine.read(query);
-                self.reads.written += answer.head.len() + OVERHEAD;
-                if answer.head.starts_with("error ") {
-                    return self.reply(cx, client, &answer.head);
-                }
-                let length = answer.head.len() as u64 + (answer.to - answer.from);
-                let (before, after) = self.framing.delimiters(length);
-                cx.reply(client, before.as_bytes());
-                cx.reply(client, answer.head.as_bytes());
-                cx.reply_shared(client, answer.from, answer.to);
-                cx.reply(client, after);
+                let machine = &self.state.machine;
+                self.reads.written += self.framing.answer(cx, machine, client, query) + OVERHEAD;
             }
             Query::Alive => {
                 let ids: Vec<_> = cx.alive().iter().map(u32::to_string).collect();
@@ -662,8 +739,10 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         while let Some(Held(command, arrived)) = held.pop_front() {
             // The previous command may be a watch, which this one must not overtake.
             self.unpark_watch(cx.now(), client);
-            if let Some(blocked) = self.reads.blocked.get_mut(&client)
-                && !blocked.admits(&command)
+            let blocked = self.reads.blocked.get(&client);
+            if blocked.is_some_and(|blocked| !blocked.admits(&command))
+                && !self.can_carry(cx, client, &command)
+                && let Some(blocked) = self.reads.blocked.get_mut(&client)
             {
                 held.push_front(Held(command, arrived));
                 blocked.held = held;

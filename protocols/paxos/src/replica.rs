@@ -9,7 +9,7 @@ use crate::event::PaxosEvent;
 use crate::message::{Message, PaxosMessage};
 use crate::proposals::Proposals;
 use crate::record::Record;
-use crate::rules::Rules;
+use crate::rules::{Defect, Rules};
 use crate::value::Value;
 use crate::{Cx, Paxos, injected_bugs, upgrade};
 use chatroom_consensus::{ALPHA, Output};
@@ -195,8 +195,21 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         });
         let window = injected_bugs::inject_short_window(&self.rules, ALPHA);
         let first_shared = self.state.machine.first_shared();
-        self.state.apply(window, value, |entry, reply| {
+        let carried = &mut self.reads.carried;
+        let audit = &self.audit;
+        let answers_late = self.rules.breaks(Defect::ReadSeesLaterWrite);
+        self.state.apply(window, value, |machine, entry, reply| {
             let own = entry.server == id && entry.epoch == requests.epoch;
+            if own && carried.size() > 0 && reply.is_some() == answers_late {
+                if audit.is_trusted() {
+                    carried.answer(cx, (machine, framing), entry.number);
+                } else {
+                    carried.fail(cx, entry.number);
+                }
+            }
+            let Some(reply) = reply else {
+                return;
+            };
             let sender = if own {
                 *progress = cx.now();
                 requests.remove(entry.number)

@@ -290,6 +290,11 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     ) {
         self.inject_early_ack(cx, client, command);
         self.requests.push(client, command, since);
+        let number = self.requests.last;
+        self.reads
+            .carried
+            .note_command(&self.requests, number, command.len());
+        self.carry_reads(cx, client, number);
     }
 
     /// Returns the leader, or a peer that knows it, and how many times a request sent there may be
@@ -383,6 +388,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             late.map(|pending| (pending.number, timeout)).collect()
         });
         for (number, timeout) in late {
+            self.reads.carried.fail(cx, number);
             if let Some(client) = self.requests.remove(number) {
                 let reason = format!(
                     "{} {timeout}, but may be decided later: read the state before you send it again",
@@ -410,6 +416,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         while let Some(number) = self.requests.pending.front().map(|pending| pending.number)
             && number <= last
         {
+            self.reads.carried.fail(cx, number);
             if let Some(client) = self.requests.remove(number) {
                 cx.refuse_with(client, ErrorCode::Uncertain, Unanswered::Missed.text());
             }

@@ -16,7 +16,7 @@ use crate::message::{Message, PaxosMessage};
 use crate::past_index::{self, ChecksumRecord};
 use crate::record::Record;
 use crate::rules::{Defect, Rules};
-use crate::space::Space;
+use crate::space::metered_size;
 use crate::state::State;
 use crate::{Cx, LOG, Paxos, SNAPSHOT, SUM};
 use alloc::collections::BTreeSet;
@@ -182,6 +182,11 @@ impl<S> Snapshots<S> {
         self.newest.as_ref().map_or(0, |newest| newest.size)
     }
 
+    /// Returns whether a peer's snapshot was declined for lack of disk space.
+    pub(crate) const fn wants_room(&self) -> bool {
+        self.declined.is_some()
+    }
+
     /// Returns how many more bytes must be free for a snapshot that waits: this server's, which has
     /// `size` bytes, or a peer's.
     pub(crate) fn missing_space(&self, room: Room, size: u64) -> u64 {
@@ -241,6 +246,15 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         Some(Message::FetchSnapshot { slot, offset })
     }
 
+    pub(crate) fn is_snapshot_due(&self) -> bool {
+        // The log since the previous snapshot stays in memory, so a higher ratio would cost that.
+        let compaction = Compaction {
+            min_log: self.interval,
+            ratio: 1,
+        };
+        compaction.is_due(self.snapshots.size(), self.snapshots.since)
+    }
+
     /// Serialises the next chunk of the snapshot in progress, or starts a snapshot if one is due.
     /// The log must first grow by at least the last snapshot's size, which keeps the cost of
     /// snapshots proportional to that of the log, unless the disk is too small for that.
@@ -259,11 +273,6 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             }
             return;
         }
-        // The log since the previous snapshot stays in memory, so a higher ratio would cost that.
-        let compaction = Compaction {
-            min_log: self.interval,
-            ratio: 1,
-        };
         self.snapshots.lacks_room = false;
         if cx.free_space().is_some() && core::mem::take(&mut self.snapshots.is_recovered) {
             self.finish_compaction(cx);
@@ -271,20 +280,12 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         if self.snapshots.saving.is_some() {
             return;
         }
-        let room = self.room(cx);
-        let size = self.compacted_size();
-        let applied = self.snapshot_size();
-        let wants_room = self.snapshots.declined.is_some();
-        let is_due = compaction.is_due(self.snapshots.size(), self.snapshots.since);
-        let Space { budget, logged, .. } = &mut self.space;
-        if is_due || !budget.is_freeing() {
-            budget.note_no_compaction(*logged, applied);
-        }
-        let is_crowded = budget.begin_compaction(room, size, wants_room, *logged, || is_due);
+        let is_due = self.is_snapshot_due();
+        let is_crowded = core::mem::take(&mut self.space.compacts);
         if !is_due && (!is_crowded || self.rules.breaks(Defect::CompactedLate)) {
             return;
         }
-        if room.missing_to_compact(size) > 0 {
+        if self.room(cx).missing_to_compact(self.compacted_size()) > 0 {
             self.snapshots.lacks_room = true;
             return;
         }
@@ -328,7 +329,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             slot: self.state.next,
             checksum: self.state.write_checksum(),
             past_index: self.state.machine.past_index(),
-            metered: self.state.machine.size().1,
+            metered: metered_size(&self.state.machine),
             bytes,
             from: Vec::new(),
         }
@@ -489,7 +490,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         self.consensus.restore(Instant::ZERO, state.next, members);
         self.snapshots.previous = state.next;
         self.snapshots.is_recovered = true;
-        self.snapshots.unmetered = (bytes.len() as u64).saturating_sub(state.machine.size().1);
+        self.snapshots.unmetered =
+            (bytes.len() as u64).saturating_sub(metered_size(&state.machine));
         self.snapshots.newest = Some(Snapshot {
             slot: state.next,
             size: bytes.len(),

@@ -4,7 +4,7 @@ use crate::message::Message;
 use crate::rules::{Defect, Rules};
 use crate::{Cx, Paxos};
 use alloc::collections::BTreeMap;
-use chatroom_replica::budget::{Allowance, Budget, Shortage};
+use chatroom_replica::budget::{Allowance, Budget, Figures, Shortage};
 use chatroom_replica::room::Room;
 use chatroom_replica::state_machine::StateMachine;
 
@@ -22,6 +22,8 @@ pub(crate) struct Space {
     growing: usize,
     /// Whether this server lacks plenty of space.
     is_tight: bool,
+    /// Whether the next snapshot must begin early, to make room.
+    pub(crate) compacts: bool,
     pub(crate) shortage: Shortage,
 }
 
@@ -38,6 +40,11 @@ impl Space {
     }
 }
 
+/// Returns the bytes of a snapshot that are known without writing it.
+pub(crate) fn metered_size(machine: &impl StateMachine) -> u64 {
+    machine.size().1 + machine.history_size() as u64
+}
+
 impl<S: StateMachine, R: Rules> Paxos<S, R> {
     pub(crate) fn room(&self, cx: &Cx<'_>) -> Room {
         Room {
@@ -52,7 +59,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
 
     /// Returns about how many bytes the next snapshot has.
     pub(crate) fn snapshot_size(&self) -> u64 {
-        self.state.machine.size().1 + self.snapshots.unmetered
+        metered_size(&self.state.machine) + self.snapshots.unmetered
     }
 
     /// Returns about how many bytes a compaction writes, including the values that it keeps.
@@ -102,15 +109,27 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         }
     }
 
-    /// Measures the capacity of the disk, except while there are two snapshots.
-    pub(crate) fn measure_space(&mut self, cx: &Cx<'_>) {
-        if self.snapshots.are_durable() && cx.free_space().is_some() {
-            let applied = (self.snapshots.size() + self.snapshots.since) as u64;
-            let records = applied + self.consensus.undecided_size();
-            let room = self.room(cx);
-            self.space
-                .budget
-                .measure(cx.now(), room, records, cx.unsaved() == 0);
+    fn figures(&self, cx: &Cx<'_>) -> Figures {
+        let mut state = self.snapshot_size();
+        if self.rules.breaks(Defect::CompactedLate) {
+            state = state.max(self.snapshots.size() as u64);
+        }
+        let undecided = self.consensus.undecided_size();
+        let applied = (self.snapshots.size() + self.snapshots.since) as u64;
+        // Otherwise there are two snapshots.
+        let is_settled = self.snapshots.are_durable();
+        let is_unwritten = self.snapshots.next_chunk().is_some();
+        Figures {
+            state,
+            history: self.state.machine.history_size() as u64,
+            undecided,
+            logged: self.space.logged,
+            records: is_settled.then_some(applied + undecided),
+            is_synced: cx.unsaved() == 0,
+            left: (!is_settled).then_some(if is_unwritten { state } else { 0 }),
+            is_due: self.is_snapshot_due(),
+            wants_room: self.snapshots.wants_room(),
+            writers: self.count_members(),
         }
     }
 
@@ -121,21 +140,17 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         if room.free.is_none() {
             return;
         }
-        let mut size = self.snapshot_size();
-        if self.rules.breaks(Defect::CompactedLate) {
-            size = size.max(self.snapshots.size() as u64);
+        let figures = self.figures(cx);
+        let review = self.space.budget.review(cx.now(), room, figures);
+        if review.history < figures.history {
+            self.state.machine.shorten_history(review.history as usize);
         }
-        let is_compacting = !self.snapshots.are_durable() || self.space.budget.is_freeing();
-        let (own, missing) = self.space.budget.allowance(room, size, is_compacting);
+        self.space.compacts |= review.compacts;
+        self.consensus.set_credit(review.credit);
+        let own = review.allowance;
         let plenty = Allowance::plenty(room.unit);
         self.space.is_tight = own < plenty;
         let compacted = self.compacted_size();
-        let is_unwritten = self.snapshots.next_chunk().is_some();
-        let left = is_compacting.then_some(if is_unwritten { size } else { 0 });
-        let Space { budget, logged, .. } = &mut self.space;
-        let sizes = (size, self.consensus.undecided_size());
-        let credit = budget.credit(cx.now(), room, sizes, *logged, left);
-        self.consensus.set_credit(credit);
         self.space.shortage.for_maintenance = self.snapshots.missing_space(room, compacted);
         // A service without a quota has no error with which to refuse growth.
         if self.state.machine.usage().is_none() {
@@ -162,8 +177,10 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         });
         self.space.growing = self.space.growing.min(self.requests.size());
         self.space.of_group = of_group.filter(|allowance| *allowance < plenty);
-        self.space.shortage.for_writes = missing;
+        self.space.shortage.for_writes = review.missing;
+        self.space.shortage.headroom = Some(review.allowance.headroom());
+        self.space.shortage.state = review.state;
         self.space.shortage.refuses_writes =
-            of_group.is_some_and(|allowance| allowance.refuses_writes(room.unit));
+            of_group.is_some_and(|allowance| allowance.refuses_writes(room.unit, figures.writers));
     }
 }

@@ -108,13 +108,13 @@ impl<S: StateMachine> State<S> {
         }
     }
 
-    /// Applies the value of the next slot. Calls `on_reply` with each command that took effect, and
-    /// its reply. A change of members is in force `window` slots later.
+    /// Applies the value of the next slot. Calls `on_command` before each command that takes effect,
+    /// and again with its reply. A change of members is in force `window` slots later.
     pub(crate) fn apply(
         &mut self,
         window: u64,
         value: &Value,
-        mut on_reply: impl FnMut(&Entry<'_, [u8]>, Reply),
+        mut on_command: impl FnMut(&S, &Entry<'_, [u8]>, Option<Reply>),
     ) {
         if let Some(change) = value.change() {
             self.memberships.apply(window, self.next, change);
@@ -137,8 +137,9 @@ impl<S: StateMachine> State<S> {
             };
             self.index += 1;
             if self.streams.admit(&entry) {
+                on_command(&self.machine, &entry, None);
                 let reply = self.machine.apply_bytes(origin, entry.command);
-                on_reply(&entry, reply);
+                on_command(&self.machine, &entry, Some(reply));
             }
         }
     }
@@ -276,13 +277,15 @@ mod tests {
         batch.push(&entry(5, 1, 0));
         batch.push(&entry(5, 1, 0));
         let mut replies = 0;
-        state.apply(ALPHA, &Value::batch(&batch), |_, _| replies += 1);
+        state.apply(ALPHA, &Value::batch(&batch), |_, _, reply| {
+            replies += reply.iter().count()
+        });
         assert_eq!((replies, state.next, state.index), (1, 1, 2));
         for value in [None, Some("+0 0:17,1:23"), Some("+9 1:23")] {
             if let Some(value) = value {
                 state.next = state.memberships.since();
                 let value = Value::parse(value).expect("a change");
-                state.apply(ALPHA, &value, |_, _| {});
+                state.apply(ALPHA, &value, |_, _, _| {});
             }
             let text = state.snapshot();
             let restored = State::<ChatRoom>::restore(&text, 2, &first).expect("it is whole");

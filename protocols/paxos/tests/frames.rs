@@ -5,7 +5,7 @@ mod client_frames;
 #[path = "../../../tools/fuzz/bodies/corpus.rs"]
 mod corpus;
 
-use client_frames::replies;
+use client_frames::{converse, replies};
 use proptest::prelude::*;
 
 #[test]
@@ -47,6 +47,30 @@ fn replies_preserve_bytes_and_order() {
         let read = read.escape_ascii().to_string();
         let wanted = reply.escape_ascii().to_string();
         assert!(read.starts_with(&wanted), "{command}: {read}");
+    }
+}
+
+#[test]
+fn a_malformed_frame_is_refused_after_the_earlier_replies() {
+    let commands: [&[u8]; 4] = [b"codes", b"put a 1", b"get a", b"put a 2"];
+    let stream = [
+        commands.map(frame).concat(),
+        b"x-".into(),
+        frame(b"put a 3"),
+    ]
+    .concat();
+    for length in 1..=stream.len() {
+        let (read, is_open) = converse(&stream, length);
+        let read: Vec<_> = read
+            .iter()
+            .map(|reply| reply.escape_ascii().to_string())
+            .collect();
+        assert_eq!(read[..4], ["codes", "ok", "value 1-1", "ok"]);
+        assert!(
+            read[4].starts_with("error invalid invalid frame"),
+            "{read:?}"
+        );
+        assert!(read.len() == 5 && !is_open, "{read:?}");
     }
 }
 

@@ -295,3 +295,40 @@ fn full_chat_says_so_and_goes_on_after_a_trim() {
     assert_eq!(server.ask(client, "broadcast b\nget"), "messages a,b");
     assert!(!server.ask(client, "status").contains(" quota="));
 }
+
+#[test]
+fn a_mixed_pipeline_shares_one_sync() {
+    let mut server = Server::single(Disk::default());
+    let client = server.client();
+    assert_eq!(server.ask(client, "put a 0"), "ok");
+    let requests: String = (1..=100)
+        .map(|value| format!("get a\nput a {value}\n"))
+        .collect();
+    let replies: Vec<_> = (0..100).map(|value| format!("value {value}\nok")).collect();
+    server.solo.send(client, &requests);
+    server.solo.sync(LOG);
+    assert_eq!(server.read(client), replies.join("\n"));
+}
+
+#[test]
+fn a_mixed_pipeline_waits_for_a_client_that_does_not_read() {
+    let mut server = Server::single(Disk::default());
+    let client = server.client();
+    let value = "v".repeat(50_000);
+    let requests = format!(
+        "put a {value}\n{}put done 1\n",
+        "get a\nput b 1\n".repeat(200)
+    );
+    server.solo.send(client, &requests);
+    server.settle();
+    assert_eq!(server.solo.server.protocol().machine().get(b"done"), None);
+
+    let mut replies = String::new();
+    for _ in 0..400 {
+        replies += &server.solo.read(client);
+        server.wait(1);
+        server.settle();
+    }
+    let expected = format!("ok\n{}ok\n", format!("value {value}\nok\n").repeat(200));
+    assert!(replies == expected, "{} bytes of replies", replies.len());
+}

@@ -5,13 +5,20 @@
 //! checkpoint is complete before the files that it replaces are removed. The log may use what is
 //! left, and is compacted when that runs out. The state may not: the server's [`Allowance`] falls,
 //! and writes are refused before they enter the log, so that replicas stay deterministic.
+//! Before that, the changes that are kept for watches give way.
+//!
+//! A host passes its [`Figures`] to [`Budget::review`] after each batch of input, and does as the
+//! [`Review`] says.
+
+mod shortage;
+
+pub use shortage::Shortage;
 
 use crate::room::Room;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_consensus::Credit;
-use chatroom_core::{ProtocolGauge, Warning};
 use chatroom_machine::{Duration, Instant};
 
 /// The reason with which a write is refused, or has to wait. Clients look for "low on disk space".
@@ -26,6 +33,8 @@ const FREEING_TIME: Duration = Duration::from_millis(1_000);
 const DECISION_TIME: Duration = Duration::from_millis(1_000);
 /// An allowance of this many [units](Room::unit) covers all the writes that can be in flight.
 const PLENTY: u64 = 512;
+/// This many units of history never give way, so that a prompt watcher gets even the largest value.
+const MIN_HISTORY: u64 = 2;
 
 /// Which writes a disk has room for. Each includes the ones before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -107,17 +116,58 @@ impl Allowance {
         self.to_number().abs_diff(other.to_number()) <= self.to_number() / 16
     }
 
-    /// Returns whether a write of ordinary size, up to one `unit`, may be refused.
+    /// Returns by how many bytes the state may grow.
     #[must_use]
-    pub fn refuses_writes(self, unit: u64) -> bool {
-        self < Self::Growth(with_copy(unit))
+    pub const fn headroom(self) -> u64 {
+        match self {
+            Self::Growth(bytes) => bytes / 9 * 4,
+            Self::Nothing | Self::Deletes | Self::Overwrites | Self::Reserve => 0,
+        }
     }
+
+    /// Returns whether a write of the largest size is refused, if each of `writers` servers may
+    /// admit one.
+    #[must_use]
+    pub fn refuses_writes(self, unit: u64, writers: usize) -> bool {
+        self < Self::Growth(with_copy(largest_writes(unit, writers)))
+    }
+}
+
+/// Returns the growth from one write of the largest size at each of `writers` servers. Its value has
+/// one `unit`.
+const fn largest_writes(unit: u64, writers: usize) -> u64 {
+    writers as u64 * (unit + unit / 16)
 }
 
 /// Returns how much capacity a state needs: for itself, for its next checkpoint, and for the log that
 /// is written during that checkpoint and the previous one.
 const fn with_copy(state: u64) -> u64 {
     state.saturating_mul(2).saturating_add(state / 4)
+}
+
+/// The capacities that a state needs, in ascending order.
+#[derive(Clone, Copy, Debug)]
+struct Thresholds {
+    /// For its checkpoint, beside the one that it replaces.
+    compaction: u64,
+    /// For the [allowances](Allowance) of these names.
+    overwrites: u64,
+    reserve: u64,
+    growth: u64,
+}
+
+impl Thresholds {
+    fn of(room: Room, state: u64) -> Self {
+        let margin = room.margin(state);
+        let overwrites = 2 * state + state / 8 + margin / 4 * 3;
+        let growth = with_copy(state) + margin + 4 * room.unit;
+        Self {
+            compaction: 2 * state + state / 16 + margin / 2,
+            overwrites,
+            reserve: overwrites.midpoint(growth),
+            growth,
+        }
+    }
 }
 
 /// What a command does to the size of a state.
@@ -149,8 +199,49 @@ impl WriteSize {
     }
 }
 
-/// Tracks a server's capacity, and decides what fits into it. `state` is always the size in bytes
-/// that checkpoints of everything would have.
+/// What a host knows of its disk, in bytes. The size of a state is that of its next checkpoint.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Figures {
+    /// The size of the state, as far as the log is applied.
+    pub state: u64,
+    /// The part of it that is kept only for watches.
+    pub history: u64,
+    /// The undecided values, which a checkpoint stores again.
+    pub undecided: u64,
+    /// All that the log has ever had.
+    pub logged: u64,
+    /// The records that are not discarded, unless the host cannot tell at the moment.
+    pub records: Option<u64>,
+    /// Whether they are durable, so that only the driver can have changed the free space.
+    pub is_synced: bool,
+    /// What the current compaction has yet to write, if there is one.
+    pub left: Option<u64>,
+    /// Whether a checkpoint is about to begin anyway.
+    pub is_due: bool,
+    /// Whether a peer's snapshot waits for room.
+    pub wants_room: bool,
+    /// How many servers may admit a write at the same time.
+    pub writers: usize,
+}
+
+/// What a host must do about its disk, and what it may.
+#[derive(Clone, Copy, Debug)]
+pub struct Review {
+    /// How many bytes of the history may stay. The host must forget the rest.
+    pub history: u64,
+    /// The size of the state without that rest.
+    pub state: u64,
+    /// Whether the whole log must be compacted now.
+    pub compacts: bool,
+    /// Which writes fit.
+    pub allowance: Allowance,
+    /// How many more bytes must be free before those of every size do.
+    pub missing: u64,
+    /// How much the log may grow.
+    pub credit: Credit,
+}
+
+/// Tracks a server's capacity, and decides what fits into it.
 #[derive(Clone, Debug, Default, Hash)]
 pub struct Budget {
     capacity: u64,
@@ -192,10 +283,44 @@ impl Budget {
         self.freeing = room.free.map(|free| Freeing { free, syncs: 2, at });
     }
 
-    /// Measures the capacity, given the bytes of all `records` that are not discarded.
-    /// `is_synced` says that they are durable, so only the driver can have changed the free space.
-    pub fn measure(&mut self, now: Instant, room: Room, records: u64, is_synced: bool) {
-        let Some(free) = room.free else { return };
+    /// Decides what fits on the disk.
+    pub fn review(&mut self, now: Instant, room: Room, mut figures: Figures) -> Review {
+        let Some(free) = room.free else {
+            return Review {
+                history: figures.history,
+                state: figures.state,
+                compacts: false,
+                allowance: Allowance::UNLIMITED,
+                missing: 0,
+                credit: Credit::UNLIMITED,
+            };
+        };
+        if let Some(records) = figures.records {
+            self.measure(now, free, records, figures.is_synced);
+        }
+        let forgotten = self.excess_history(room, &figures);
+        figures.state -= forgotten;
+        if figures.left.is_none() && (figures.is_due || !self.is_freeing()) {
+            self.before = (figures.logged, figures.state);
+        }
+        let compacts = figures.left.is_none() && self.begin_compaction(room, free, &figures);
+        if compacts {
+            figures.left = Some(figures.state);
+        } else if self.is_freeing() {
+            figures.left.get_or_insert(0);
+        }
+        let (allowance, missing) = self.allowance(room, free, &figures);
+        Review {
+            history: figures.history - forgotten,
+            state: figures.state,
+            compacts,
+            allowance,
+            missing,
+            credit: self.credit(now, room, free, &figures),
+        }
+    }
+
+    fn measure(&mut self, now: Instant, free: u64, records: u64, is_synced: bool) {
         self.freeing.take_if(|freeing| {
             is_synced && (freeing.free < free || now.since(freeing.at) >= FREEING_TIME)
         });
@@ -210,24 +335,24 @@ impl Budget {
         self.freeing.is_some()
     }
 
-    /// Must be called whenever no compaction is in progress. `logged` counts the bytes that the log
-    /// has ever had.
-    pub const fn note_no_compaction(&mut self, logged: u64, state: u64) {
-        self.before = (logged, state);
+    /// Returns how many bytes of history must go. It leaves room for the writes that are admitted
+    /// before the next review, or before the peers hear of it.
+    fn excess_history(&self, room: Room, figures: &Figures) -> u64 {
+        let state = figures.state + 2 * largest_writes(room.unit, figures.writers);
+        let lack = Thresholds::of(room, state)
+            .growth
+            .saturating_sub(self.capacity);
+        let spare = figures.history.saturating_sub(MIN_HISTORY * room.unit);
+        Allowance::Growth(lack).headroom().min(spare)
     }
 
     /// Returns whether the whole log must be compacted now, because soon that would not fit, or
-    /// because a peer's snapshot `wants_room`. `is_due` says whether a checkpoint is about to begin
-    /// anyway.
-    pub fn begin_compaction(
-        &mut self,
-        room: Room,
-        state: u64,
-        wants_room: bool,
-        logged: u64,
-        is_due: impl FnOnce() -> bool,
-    ) -> bool {
-        let Some(free) = room.free else { return false };
+    /// because a peer's snapshot wants room.
+    fn begin_compaction(&mut self, room: Room, free: u64, figures: &Figures) -> bool {
+        let Figures {
+            logged, wants_room, ..
+        } = *figures;
+        let state = figures.state + figures.undecided;
         let spare = free.saturating_sub(room.margin(state) + room.unit);
         if spare >= with_copy(state).max(1) && !wants_room
             || self.freeing.is_some()
@@ -240,27 +365,23 @@ impl Budget {
         // The padding of a log that was recovered is unknown, so the first attempt needs no gain.
         let is_worthwhile = self.compacted_at.is_none() || obsolete >= room.unit.max(state / 16);
         // One shard's checkpoint may free nothing, and leave no room for those of the others.
-        let begins = (wants_room || spare <= state + state / 8) && is_worthwhile || is_due();
+        let begins = (wants_room || spare <= state + state / 8) && is_worthwhile || figures.is_due;
         if begins {
             self.compacted_at = Some((logged, state));
         }
         begins
     }
 
-    /// Returns how much the log may grow without taking the room of a compaction: of the current one,
-    /// if that has `left` bytes to write, and of the next. A checkpoint has the `applied` state and
-    /// the `undecided` values.
-    pub fn credit(
-        &mut self,
-        now: Instant,
-        room: Room,
-        (applied, undecided): (u64, u64),
-        logged: u64,
-        left: Option<u64>,
-    ) -> Credit {
-        let Some(free) = room.free else {
-            return Credit::UNLIMITED;
-        };
+    /// Returns how much the log may grow without taking the room of the current compaction, or of
+    /// the next.
+    fn credit(&mut self, now: Instant, room: Room, free: u64, figures: &Figures) -> Credit {
+        let Figures {
+            state: applied,
+            undecided,
+            logged,
+            left,
+            ..
+        } = *figures;
         let state = applied + undecided;
         let awaits_decisions = left.is_none()
             && room.missing_to_compact(applied) == 0
@@ -270,112 +391,48 @@ impl Budget {
             .undecided_since
             .is_none_or(|since| now.since(since) >= DECISION_TIME);
         let (logged_before, state_before) = self.before;
+        let margin = room.margin(state);
+        let for_next = Thresholds::of(room, state).compaction + (logged - logged_before);
         // Each byte of the log may also join the state.
-        let credit = |margin: u64| match left {
+        let credit = |extra: u64| match left {
             Some(left) => {
                 // After a crash, the compaction begins again with all that was added meanwhile.
-                let for_this = left + state.saturating_sub(state_before) + margin;
-                let for_next = 2 * state + state / 16 + (logged - logged_before) + margin;
+                let for_this = left + state.saturating_sub(state_before) + margin / 2 + extra;
                 let spare = free.saturating_sub(for_this);
-                spare.min(self.capacity.saturating_sub(for_next)) / 2
+                spare.min(self.capacity.saturating_sub(for_next + extra)) / 2
             }
             // Deletes must pass even if no checkpoint fits.
-            None => (free.saturating_sub(state + margin) / 2).max(room.unit / 2),
+            None => (free.saturating_sub(state + margin / 2 + extra) / 2).max(room.unit / 2),
         };
-        let margin = room.margin(state);
         Credit {
-            proposing: if accepts { credit(margin) } else { 0 },
-            storing: credit(margin / 2),
+            proposing: if accepts { credit(margin / 2) } else { 0 },
+            storing: credit(0),
             accepts,
         }
     }
 
-    /// Returns which writes fit, and how many more bytes must be free before all ordinary ones do.
-    /// While the log `is_compacting`, the space that its checkpoints take will come back.
-    #[must_use]
-    pub fn allowance(&self, room: Room, state: u64, is_compacting: bool) -> (Allowance, u64) {
-        let Some(free) = room.free else {
-            return (Allowance::UNLIMITED, 0);
-        };
-        let is_compacting = is_compacting || self.is_freeing();
+    /// Returns which writes fit, and how many more bytes must be free before all do. While the log
+    /// is compacted, the space that its checkpoints take will come back.
+    fn allowance(&self, room: Room, free: u64, figures: &Figures) -> (Allowance, u64) {
+        let is_compacting = figures.left.is_some();
         let to_compact = if is_compacting {
             0
         } else {
-            room.missing_to_compact(state)
+            room.missing_to_compact(figures.state)
         };
-        let margin = room.margin(state);
-        let needed = with_copy(state) + margin + 4 * room.unit;
-        let for_overwrites = 2 * state + state / 8 + margin / 4 * 3;
-        let allowance = match self.capacity.checked_sub(needed) {
+        let needed = Thresholds::of(room, figures.state);
+        let allowance = match self.capacity.checked_sub(needed.growth) {
             _ if free < room.unit / 2 && !is_compacting => Allowance::Nothing,
-            _ if to_compact > 0 || self.capacity < for_overwrites => Allowance::Deletes,
+            _ if to_compact > 0 || self.capacity < needed.overwrites => Allowance::Deletes,
             // What a roomy disk reports is the same as in earlier releases, whose recordings replay.
             Some(spare) if spare >= free - free / 16 => Allowance::Growth(free),
             Some(spare) => Allowance::Growth(spare),
-            None if self.capacity >= for_overwrites.midpoint(needed) => Allowance::Reserve,
+            None if self.capacity >= needed.reserve => Allowance::Reserve,
             None => Allowance::Overwrites,
         };
-        let to_grow = (needed + with_copy(room.unit)).saturating_sub(self.capacity);
+        let for_writes = with_copy(largest_writes(room.unit, figures.writers));
+        let to_grow = (needed.growth + for_writes).saturating_sub(self.capacity);
         (allowance, to_grow.max(to_compact))
-    }
-}
-
-/// What a server tells its operator about a lack of disk space.
-#[derive(Clone, Copy, Debug, Default, Hash)]
-pub struct Shortage {
-    /// Whether it refuses writes, because of its own disk or those of its peers.
-    pub refuses_writes: bool,
-    /// How many more bytes must be free on its disk for the state to grow.
-    pub for_writes: u64,
-    /// The same for the checkpoint, snapshot transfer or rewrite that waits.
-    pub for_maintenance: u64,
-}
-
-impl Shortage {
-    /// Returns the fields of the status, each after a space, or nothing if all is well.
-    #[must_use]
-    pub fn describe(self) -> String {
-        let missing = self.for_writes.max(self.for_maintenance);
-        let states = [
-            ("writes-refused", self.refuses_writes),
-            ("low", self.for_writes > 0 && !self.refuses_writes),
-            ("maintenance-waits", self.for_maintenance > 0),
-        ];
-        let states = states.iter().filter(|(_, holds)| *holds);
-        let states: Vec<_> = states.map(|(name, _)| *name).collect();
-        if states.is_empty() {
-            return String::new();
-        }
-        format!(" disk=[{}] disk-missing-bytes={missing}", states.join(","))
-    }
-
-    /// Returns its metrics.
-    #[must_use]
-    pub fn gauges(self) -> [ProtocolGauge; 3] {
-        [
-            ProtocolGauge::new(
-                "disk_missing_bytes",
-                "Further free bytes that a waiting checkpoint, snapshot transfer or rewrite needs",
-                self.for_maintenance,
-            ),
-            ProtocolGauge::new(
-                "disk_missing_for_writes_bytes",
-                "Further free bytes that this server needs before its state may grow",
-                self.for_writes,
-            ),
-            ProtocolGauge::new(
-                "disk_refuses_writes",
-                "Whether writes are refused because servers are low on disk space",
-                u64::from(self.refuses_writes),
-            ),
-        ]
-    }
-
-    /// Returns the warnings for the server's log.
-    pub fn warnings(self) -> impl Iterator<Item = Warning> {
-        let writes = self.refuses_writes.then_some(Warning::DiskRefusesWrites);
-        let maintenance = (self.for_maintenance > 0).then_some(Warning::DiskTooFull);
-        writes.into_iter().chain(maintenance)
     }
 }
 

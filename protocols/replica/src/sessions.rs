@@ -234,6 +234,14 @@ impl<S: StateMachine> StateMachine for Sessions<S> {
         self.service.usage()
     }
 
+    fn history_size(&self) -> usize {
+        self.service.history_size()
+    }
+
+    fn shorten_history(&mut self, size: usize) {
+        self.service.shorten_history(size);
+    }
+
     fn write_size(&self, command: &[u8]) -> WriteSize {
         let request = command.strip_prefix(b"@");
         let request = request.and_then(|mut request| RequestId::parse(&mut request));

@@ -177,6 +177,19 @@ pub trait StateMachine: Clone + fmt::Debug + Default + Hash {
         WriteSize::default()
     }
 
+    /// Returns how many bytes of past changes the service keeps for watches. Snapshots include them.
+    #[doc(hidden)]
+    fn history_size(&self) -> usize {
+        0
+    }
+
+    /// Forgets the oldest of those changes, until at most `size` bytes are left. Each server decides
+    /// that for itself, so no command may depend on them.
+    #[doc(hidden)]
+    fn shorten_history(&mut self, size: usize) {
+        let _ = size;
+    }
+
     /// Sets the number, below 2<sup>61</sup>, from which the service counts the ids that it issues.
     /// Clients may still hold ids from before a restore or a loss of all state, so each new log
     /// gets its own range, in which those stale ids are unknown.

@@ -366,6 +366,14 @@ impl StateMachine for KeyValue {
         })
     }
 
+    fn history_size(&self) -> usize {
+        self.history.size
+    }
+
+    fn shorten_history(&mut self, size: usize) {
+        self.history.shorten(self.rules, size);
+    }
+
     fn write_size(&self, command: &[u8]) -> WriteSize {
         self.size_of_command(command)
     }

@@ -21,6 +21,13 @@ pub(crate) fn client_frames(data: &[u8]) {
 /// Returns the replies to a stream, except those to `status`, or `None` if the connection did not
 /// stay open.
 pub(crate) fn replies(stream: &[u8], length: usize) -> Option<Vec<Vec<u8>>> {
+    let (replies, is_open) = converse(stream, length);
+    is_open.then_some(replies)
+}
+
+/// Sends a stream in pieces of `length` bytes. Returns those replies, and whether the connection is
+/// still open.
+pub(crate) fn converse(stream: &[u8], length: usize) -> (Vec<Vec<u8>>, bool) {
     let mut config = chatroom_paxos::Config::new(0, 1);
     config.limits.text = 300;
     let server = Node::<Paxos<Sessions<KeyValue>>>::new(config).expect("a valid configuration");
@@ -54,7 +61,7 @@ pub(crate) fn replies(stream: &[u8], length: usize) -> Option<Vec<Vec<u8>>> {
         rest = &rest[end..];
     }
     assert_eq!(rest, b"", "a reply in a frame");
-    is_open.then_some(replies)
+    (replies, is_open)
 }
 
 /// Reports unsaved records as durable until none are left. Returns false if the client's connection

@@ -7,10 +7,14 @@ use super::request::EntityRequest;
 use super::server::Shard;
 use crate::agent::BucketAddress;
 use crate::entities::quota::Claim;
+use alloc::format;
 use chatroom_entity_protocol::import::Part;
 use chatroom_entity_protocol::{CallId, Code, Failure, Operation};
 use chatroom_replica::budget::{Allowance, LOW_DISK};
 
+/// Deleting entities frees neither of these.
+const REMEDY: &str = "If kept results or events hold the space, lower `attrs.retention` or `attrs.history` \
+                      with `chatroom grid apply`";
 /// A call or a result of up to this many bytes may be a delete.
 const SMALL: usize = 1 << 10;
 /// While only deletes fit, a bucket admits a call if fewer than this many wait.
@@ -53,7 +57,7 @@ pub(super) fn check_call(
     }
     let is_short = allowance < Allowance::Overwrites || is_kept && allowance < Allowance::Reserve;
     if is_submitted || is_short && !server.is_short_lately() {
-        return Err(Failure::new(Code::Full, LOW_DISK));
+        return Err(Failure::new(Code::Full, format!("{LOW_DISK}. {REMEDY}")));
     }
     if is_short || backlog > server.high_water() / 4 {
         // The client tries again, when earlier calls may have left.

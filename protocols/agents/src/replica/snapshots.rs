@@ -112,7 +112,7 @@ impl Replica {
     /// Returns about how many bytes a checkpoint would have. Unlike
     /// [`snapshot_size`](Self::snapshot_size), this falls as soon as data is deleted.
     pub(crate) fn checkpoint_size(&self) -> u64 {
-        (self.state.used() + self.snapshots.unmetered) as u64
+        (self.state.metered_size() + self.snapshots.unmetered) as u64
     }
 
     pub(crate) const fn checkpoint_waits_for_room(&self) -> bool {
@@ -297,7 +297,7 @@ impl Replica {
         old.discard(&mut self.garbage);
         self.size = size as u64;
         self.snapshots.last_size = size;
-        self.snapshots.unmetered = size.saturating_sub(self.state.used());
+        self.snapshots.unmetered = size.saturating_sub(self.state.metered_size());
         self.proposals.clock.set(env.now, self.state.now);
         self.skip_to(env, header.next, header.memberships);
     }
@@ -337,7 +337,7 @@ impl Replica {
         if self.checkpoint_waits_for_room() {
             return;
         }
-        self.snapshots.metered = self.state.used();
+        self.snapshots.metered = self.state.metered_size();
         // Until the checkpoint's last chunk is durable, only this record has the commit index.
         self.record(env, outputs);
         self.open_checkpoint(env, self.next, outputs);

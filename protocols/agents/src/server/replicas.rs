@@ -215,7 +215,7 @@ impl Agents {
     /// Starts the checkpoints that let the journal discard its oldest records, and schedules the
     /// other background work.
     pub(super) fn maintain_storage(&mut self, cx: &mut Cx<'_>) {
-        self.storage.review_room(cx, &mut self.groups);
+        self.storage.review_room(cx, &mut self.groups, &self.peers);
         for owner in self.storage.journal.oldest() {
             if owner == DISK {
                 self.storage.store_disk(cx, &self.groups.disk);
@@ -243,8 +243,6 @@ impl Agents {
         }
         self.storage
             .maintain(cx, &self.groups, &self.versions.bytes);
-        self.groups
-            .review_allowance(cx, &self.peers, &self.storage.journal);
     }
 
     fn checkpoint(&mut self, cx: &mut Cx<'_>, group: usize) {

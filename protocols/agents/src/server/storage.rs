@@ -159,9 +159,9 @@ impl Storage {
 
     /// Notes the free space, and compacts the journal early if its checkpoints would no longer fit
     /// by the usual time.
-    pub(super) fn review_room(&mut self, cx: &mut Cx<'_>, groups: &mut Groups) {
+    pub(super) fn review_room(&mut self, cx: &mut Cx<'_>, groups: &mut Groups, peers: &Peers) {
         self.room = groups.room(cx);
-        if let Some(position) = groups.crowded_below(cx, &self.journal) {
+        if let Some(position) = groups.review_space(cx, peers, &self.journal) {
             self.journal.crowded = position;
             self.logged_at_step = self.journal.logged;
             if !self.journal.needs_below(position) {

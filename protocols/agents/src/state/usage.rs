@@ -26,6 +26,29 @@ impl State {
             .unwrap_or_else(|| self.buckets.values().map(Bucket::used).sum())
     }
 
+    /// Returns the bytes of a snapshot that are known without writing it.
+    pub(crate) fn metered_size(&self) -> usize {
+        self.used() + self.history_size()
+    }
+
+    /// Returns how many bytes of changes a store keeps for watches. A sharded one has none.
+    pub(crate) fn history_size(&self) -> usize {
+        let store = self.buckets.get(&0).and_then(Bucket::agent_as::<Store>);
+        store.map_or(0, |store| store.key_value().history_size())
+    }
+
+    /// Forgets the oldest of those changes, until at most `size` bytes are left.
+    pub(crate) fn shorten_history(&mut self, size: usize) {
+        if self.history_size() > size
+            && let Some(store) = self
+                .buckets
+                .get_mut(&0)
+                .and_then(Bucket::agent_as_mut::<Store>)
+        {
+            store.key_value_mut().shorten_history(size);
+        }
+    }
+
     /// Must be called when buckets are added, removed or changed other than by the agent's handler,
     /// to reset what is cached about them.
     pub(crate) fn reset_caches(&mut self) {

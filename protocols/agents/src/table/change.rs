@@ -39,6 +39,20 @@ impl TableEntry {
         }
     }
 
+    /// Returns each group with each server that would get a replica of it, with these settings.
+    pub(crate) fn new_replicas(&self, spec: &AgentSpec, zones: &[String]) -> Vec<(&Group, u32)> {
+        let mut new = Vec::new();
+        for (shard, group) in self.groups.iter().enumerate() {
+            let voters = self.voters(spec, zones, shard).into_iter();
+            new.extend(
+                voters
+                    .filter(|id| group.since(*id).is_none())
+                    .map(|id| (group, id)),
+            );
+        }
+        new
+    }
+
     /// Returns whether changing to `spec` moves buckets, or an earlier resharding is unfinished.
     pub(super) fn reshards(&self, spec: &AgentSpec) -> bool {
         !self.owners.is_empty() || spec.shards != self.spec.shards

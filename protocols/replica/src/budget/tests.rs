@@ -8,6 +8,8 @@ struct Server {
     budget: Budget,
     size: u64,
     state: u64,
+    /// The part of the state that is kept for watches.
+    history: u64,
     files: u64,
     logged: u64,
     /// How much faster than the log a checkpoint is written.
@@ -22,6 +24,7 @@ impl Server {
             budget: Budget::default(),
             size,
             state: 0,
+            history: 0,
             files: 0,
             logged: 0,
             pace,
@@ -48,34 +51,32 @@ impl Server {
                 self.files -= replaced;
             }
         }
-        let room = self.room();
-        self.budget.measure(Instant::ZERO, room, self.files, true);
-        let budget = &mut self.budget;
-        if self.checkpoint.is_none() {
-            budget.note_no_compaction(self.logged, self.state);
-        }
-        if self.checkpoint.is_none()
-            && budget.begin_compaction(room, self.state, false, self.logged, || false)
-        {
+        if self.review().compacts {
             self.checkpoint = Some((self.state, self.files));
         }
     }
 
-    fn is_held(&mut self, left: u64) -> bool {
-        let room = self.room();
-        let sizes = (self.state, 0);
-        let credit = self
-            .budget
-            .credit(Instant::ZERO, room, sizes, self.logged, Some(left));
-        credit.proposing == 0
+    fn review(&mut self) -> Review {
+        let figures = Figures {
+            state: self.state,
+            history: self.history,
+            logged: self.logged,
+            records: Some(self.files),
+            is_synced: true,
+            left: self.checkpoint.map(|(left, _)| left),
+            writers: 1,
+            ..Figures::default()
+        };
+        let review = self.budget.review(Instant::ZERO, self.room(), figures);
+        self.state = review.state;
+        self.history = review.history;
+        review
     }
 
     /// Returns whether the write is admitted.
     fn write(&mut self, added: u64, freed: u64) -> bool {
         self.maintain(self.pace * added.max(1 << 10));
-        while let Some((left, _)) = self.checkpoint
-            && self.is_held(left)
-        {
+        while self.checkpoint.is_some() && self.review().credit.proposing == 0 {
             self.maintain(UNIT);
         }
         let freed = freed.min(self.state);
@@ -83,11 +84,7 @@ impl Server {
             added: added as usize,
             freed: freed as usize,
         };
-        let is_compacting = self.checkpoint.is_some();
-        let (allowance, _) = self
-            .budget
-            .allowance(self.room(), self.state, is_compacting);
-        let is_admitted = size.needs(1) <= allowance;
+        let is_admitted = size.needs(1) <= self.review().allowance;
         if is_admitted {
             self.state = self.state + added - freed;
             self.files += added + 20;
@@ -119,6 +116,32 @@ proptest! {
                 prop_assert!(server.write(0, value), "a delete was refused");
             }
         }
+    }
+
+    #[test]
+    fn history_gives_way_before_a_write_is_refused(size in 24 * UNIT..200 * UNIT, value in 50_000..UNIT) {
+        let mut server = Server::new(size, 4);
+        prop_assert!(server.write(value, 0));
+        for _ in 0..size / value {
+            prop_assert!(server.write(value, value), "an overwrite was refused");
+            server.state += value;
+            server.history += value;
+        }
+        prop_assert!(server.write(value, 0) && server.history >= UNIT);
+    }
+
+    #[test]
+    fn thresholds_ascend(state in 0..1_u64 << 40, scale in 0..40, unit in 1..=UNIT) {
+        let needed = Thresholds::of(Room { free: None, unit }, state >> scale);
+        let all = [2 * (state >> scale), needed.compaction, needed.overwrites, needed.reserve, needed.growth];
+        prop_assert!(all.is_sorted(), "{all:?}");
+    }
+
+    #[test]
+    fn the_headroom_is_what_is_admitted(bytes in 4..1_u64 << 40) {
+        let allowance = Allowance::Growth(bytes);
+        let fits = |added| WriteSize { added: added as usize, freed: 0 }.needs(1) <= allowance;
+        prop_assert!(fits(allowance.headroom()) && !fits(allowance.headroom() + 5));
     }
 
     #[test]

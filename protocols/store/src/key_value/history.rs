@@ -1,5 +1,6 @@
 //! The store's revision counter and recent changes, which serve watches. Both are replicated state,
-//! so a client can resume a watch on any server.
+//! so a client can resume a watch on any server. But no command depends on the changes, so a server
+//! that is low on disk space keeps fewer of them.
 //!
 //! `Rules::V0` and `Rules::V1` are the old and the new version of what the store's commands do.
 
@@ -109,15 +110,25 @@ impl History {
             {
                 return;
             }
-            self.kept_after = Some(oldest);
-            while let Some(change) = self
-                .changes
-                .front()
-                .filter(|change| change.revision == oldest)
-            {
-                self.size -= change.size(rules);
-                self.changes.pop_front();
-            }
+            self.forget_oldest(rules);
+        }
+    }
+
+    /// Forgets the oldest revisions until at most `size` bytes are left.
+    pub(super) fn shorten(&mut self, rules: Rules, size: usize) {
+        while self.size > size {
+            self.forget_oldest(rules);
+        }
+    }
+
+    fn forget_oldest(&mut self, rules: Rules) {
+        let oldest = self.changes.front().map(|change| change.revision);
+        self.kept_after = oldest.or(self.kept_after);
+        while let Some(change) = self.changes.front()
+            && Some(change.revision) == oldest
+        {
+            self.size -= change.size(rules);
+            self.changes.pop_front();
         }
     }
 

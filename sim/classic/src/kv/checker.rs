@@ -7,6 +7,7 @@ use super::ids::{Ids, UNIQUE};
 use super::leases::{EXPIRY, LEASE, Leases};
 use super::linear::{Call, Operation, check_key, parse_operation};
 use super::losses::Losses;
+use super::pipelines::{ORDER, Pipelines};
 use super::replies::{Pending, REPLY, Replies};
 use crate::causes::SLOW_CHANGE;
 use crate::monitor::{LogDecoder, Monitor};
@@ -30,7 +31,7 @@ pub const LINEARIZABLE: &str = "linearizable";
 /// took effect only once follows from [`LINEARIZABLE`], which counts all its calls as one.
 pub const ONCE: &str = "once";
 /// The properties that compare a reply with the earlier ones of its history.
-const OF_HISTORY: [&str; 6] = [LINEARIZABLE, ONCE, WATCH, FENCING, LEASE, EXPIRY];
+const OF_HISTORY: [&str; 7] = [LINEARIZABLE, ORDER, ONCE, WATCH, FENCING, LEASE, EXPIRY];
 const INTERRUPTED_RESTORE: Cause = Cause::new("the restore of a backup was interrupted");
 
 /// A request and its reply.
@@ -78,6 +79,7 @@ struct History {
     /// The keys with a time to live.
     ttls: Leases,
     fencing: Fencing,
+    pipelines: Pipelines,
     /// Whether the restore of a backup has begun and its completion is not acknowledged yet.
     is_restoring: bool,
     /// The fault, if any, that excused this history's replies from checks when it ended.
@@ -93,6 +95,7 @@ impl History {
             leases: Leases::new(plan),
             ttls: Leases::new(plan),
             fencing: Fencing::default(),
+            pipelines: Pipelines::default(),
             is_restoring: false,
             final_doubt: None,
         }
@@ -131,6 +134,7 @@ impl Judge {
             "judged a key",
             "judged progress",
             "answered again in a session",
+            "read within a pipeline",
             "saw a revision again",
             "answered a subscription",
             "refused a stale revision",
@@ -295,6 +299,7 @@ impl Judge {
             }
             return Ok(None);
         }
+        history.pipelines.check(&exchange, sometimes)?;
         history.fencing.check(&exchange, sometimes)?;
         history
             .ttls

@@ -2,6 +2,7 @@
 //!
 //! The commands go into a plan. Each host has numbered clients.
 
+use super::pipelines::PREFIX;
 use crate::paxos::{LAST, change_members, draw_durability, draw_snapshot_size, replace_member};
 use crate::slow;
 use chatroom_machine::ListenerId;
@@ -222,6 +223,23 @@ fn add_lease(builder: &mut PlanBuilder<'_, Clients>, host: Host) {
     }
 }
 
+/// Adds pipelines that mix writes and reads, mostly of a key that no other request uses.
+fn add_pipelines(builder: &mut PlanBuilder<'_, Clients>, host: Host) {
+    let choice = builder.choice.on("pipelines").at(host.0.into());
+    for index in 0..choice.on("count").between(1, 4) {
+        let choice = choice.at(index);
+        let key = format!("{PREFIX}{host}.{index}");
+        let line = |number| match choice.at(number).below(5) {
+            0 | 1 => format!("put {key} {number}\n"),
+            2 | 3 => format!("get {key}\n"),
+            _ => format!("get s{}\n", choice.at(number).on("key").below(STEADY_KEYS)),
+        };
+        let lines: String = (0..choice.on("length").between(3, 12)).map(line).collect();
+        let at = builder.moment(choice.on("at"));
+        builder.say(host, 0, at, lines.into_bytes());
+    }
+}
+
 /// Returns a command that shows whether a client's lease exists, without renewing it.
 fn probe(host: Host, client: u8) -> Vec<u8> {
     let lease = format!("{{lease {host}/{client}}}");
@@ -362,6 +380,9 @@ impl Commands for Clients {
         }
         if builder.choice.on("fences").chance(300) {
             add_fencing(builder, host);
+        }
+        if builder.choice.on("mixes").chance(400) {
+            add_pipelines(builder, host);
         }
         if builder.families.pause && builder.choice.on("reads after writes").chance(600) {
             return add_reads_after_writes(builder, host);

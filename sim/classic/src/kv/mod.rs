@@ -7,7 +7,8 @@
 //!
 //! Among the properties, `unique` checks that ids are not reused, `expiry` checks how long leases
 //! last, `fencing` checks that a key's revisions never fall and that a write conditional on a
-//! revision directly follows that revision, and `reply` pairs requests with their replies.
+//! revision directly follows that revision, `reply` pairs requests with their replies, and `order`
+//! checks that those of one connection take effect in order.
 
 mod changes;
 mod checker;
@@ -17,6 +18,7 @@ mod ids;
 mod leases;
 mod linear;
 mod losses;
+mod pipelines;
 mod replies;
 #[doc(hidden)]
 pub mod small_disks;

@@ -1,8 +1,9 @@
 //! A scenario in which clients fill equal small disks, overwrite and delete everything, and fill
 //! them again. They pipeline requests at all servers, one of which crashes or loses power now and then.
+//! In half of the runs, a store also keeps its changes for watches.
 //!
 //! - `disk-space`: No server exits, and growth ends in `full`.
-//! - `usable`: Reads and deletes are never refused, and overwrites only soon after a fault. The
+//! - `usable`: Reads, deletes and new watches are never refused, and overwrites only soon after a fault. The
 //!   second fill stores at least three quarters as much as the first.
 //! - `durability`: A read sees the last acknowledged write, and accepted work is done in the end.
 //! - `progress`: Each request gets a definite reply.
@@ -211,7 +212,10 @@ struct Run<'a> {
 
 impl Run<'_> {
     fn check(&mut self) -> Checked {
+        let watched = vec![0; self.choice.on("watches").below(2) as usize];
+        self.for_each(&watched, Action::Watch)?;
         let (first, stored, deferred) = self.fill()?;
+        self.for_each(&watched, Action::Watch)?;
         let all = [&stored[..], &deferred].concat();
         self.overwrite(&stored)?;
         self.for_each(&stored, Action::Get)?;
@@ -247,14 +251,14 @@ impl Run<'_> {
         {
             let versions = self.keys.entry(key).or_insert_with(|| [None].into());
             match (action, reply) {
-                (Action::Get | Action::Delete, Reply::Full) => {
+                (Action::Get | Action::Delete | Action::Watch, Reply::Full) => {
                     return violated("usable", format!("{action:?} of key {key} got `full`"));
                 }
                 (Action::Get, Reply::Done(seen)) if !versions.contains(&seen) => {
                     let text = format!("key {key} has version {seen:?}: expected {versions:?}");
                     return violated("durability", text);
                 }
-                (Action::Get, _) => {}
+                (Action::Get | Action::Watch, _) => {}
                 (Action::Delete, _) => *versions = [None].into(),
                 (_, Reply::Full) => versions.extend(was_retried.then_some(Some(self.version))),
                 _ => *versions = [Some(self.version)].into(),

@@ -35,7 +35,7 @@ impl Dialect for Calls {
         let key = request.key;
         let state = || format!(r#"{{"v":"{}"}}"#, request.value());
         let (handler, arguments) = match request.action {
-            Action::Get => ("get", "{}".into()),
+            Action::Get | Action::Watch => ("get", "{}".into()),
             Action::Delete => ("delete", "{}".into()),
             Action::Put | Action::Submit => ("put", state()),
             Action::PutLater => ("later", state()),

@@ -10,9 +10,10 @@ use crate::table::{Group, Sizes, Table};
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
+use alloc::vec::Vec;
 use chatroom_consensus::Credit;
 use chatroom_machine::{Duration, Instant};
-use chatroom_replica::budget::{Allowance, Budget, Shortage};
+use chatroom_replica::budget::{Allowance, Budget, Figures, Review, Shortage};
 use chatroom_replica::room::Room;
 
 /// How many [units](Room::unit) an import leaves for the growth that calls cause.
@@ -107,80 +108,114 @@ impl Groups {
         room.free.is_none_or(|free| free / 64 > most)
     }
 
-    /// Returns about how many bytes the snapshots of all local replicas would have, and how many
-    /// their undecided values.
-    fn stored_sizes(&self) -> (u64, u64) {
-        let stored = self
-            .owners
-            .iter()
-            .filter(|(_, group)| self.is_stored(**group));
-        let owners = stored.map(|(owner, _)| owner).chain(self.parked.keys());
-        let state = owners.map(|owner| self.checkpoint_size(*owner)).sum();
-        (
-            state,
-            self.replicas
-                .iter()
-                .flatten()
-                .map(Replica::undecided_size)
-                .sum(),
-        )
+    /// Returns the groups whose history may give way to the disk. Replicas compare the states of
+    /// other types than ours.
+    fn watched_groups(&self) -> impl Iterator<Item = (usize, u64)> {
+        let sizes = self.owners.values().filter_map(|&group| {
+            Some((
+                group,
+                self.replicas[group].as_ref()?.state.history_size() as u64,
+            ))
+        });
+        sizes.filter(|&(group, size)| {
+            size > 0 && self.is_stored(group) && self.directory.agent_of(group).kind.is_built_in
+        })
     }
 
-    /// Measures the disk, and returns the position below which the journal must be replaced now.
-    pub(crate) fn crowded_below(&mut self, cx: &Cx<'_>, journal: &Journal) -> Option<u64> {
+    /// Adds up the figures of all local replicas.
+    fn figures(&self, journal: &Journal) -> Figures {
+        let mut replicas = self.replicas.iter().flatten();
+        let left = || {
+            let open: u64 = replicas.clone().map(Replica::checkpoint_left).sum();
+            open + self.size_below(journal, journal.crowded)
+        };
+        let voters = |group: &usize| self.directory.group(*group).voters.len();
+        Figures {
+            state: self.stored_size(),
+            history: self.watched_groups().map(|(_, size)| size).sum(),
+            undecided: replicas.clone().map(Replica::undecided_size).sum(),
+            left: journal.is_compacting().then(left),
+            is_due: !journal.oldest().is_empty(),
+            wants_room: replicas.any(Replica::download_waits_for_room),
+            writers: self.owners.values().map(voters).max().unwrap_or(1),
+            ..Figures::default()
+        }
+    }
+
+    /// Decides which writes this server's disk has room for, and how much the logs may grow.
+    /// Returns the position below which the journal must be replaced now.
+    pub(in crate::server) fn review_space(
+        &mut self,
+        cx: &Cx<'_>,
+        peers: &Peers,
+        journal: &Journal,
+    ) -> Option<u64> {
         let room = self.room(cx);
         self.space.calm.take_if(|calm| {
             let change = room.free.unwrap_or(0).abs_diff(calm.free);
             change.max(journal.logged - calm.logged) > REVIEW_INTERVAL * room.unit
         });
-        let budget = &mut self.space.budget;
-        budget.measure(cx.now(), room, journal.size_on_disk(), cx.unsaved() == 0);
-        if journal.is_compacting() {
-            return None;
-        }
+        let is_roomy = Self::is_roomy(room, journal);
         let calm = self.space.calm.map(|calm| calm.state);
-        if let Some(state) = calm.or(Self::is_roomy(room, journal).then_some(journal.size() as u64))
-        {
-            budget.note_no_compaction(journal.logged, state);
-            return None;
+        let estimate = calm.or(is_roomy.then_some(journal.size() as u64));
+        let estimated = |state| Figures {
+            state,
+            left: journal.is_compacting().then_some(0),
+            ..Figures::default()
+        };
+        let figures = Figures {
+            logged: journal.logged,
+            records: Some(journal.size_on_disk()),
+            is_synced: cx.unsaved() == 0,
+            ..estimate.map_or_else(|| self.figures(journal), estimated)
+        };
+        let review = self.space.budget.review(cx.now(), room, figures);
+        let had_limit = self.space.credit.take().is_some();
+        let mut crowded = None;
+        if is_roomy {
+            self.space.allowance = room.free.map_or(Allowance::UNLIMITED, Allowance::Growth);
+            self.space.missing = 0;
+        } else if estimate.is_none() {
+            self.shorten_histories(figures.history, review.history);
+            self.ration(cx, room, journal, &review);
+            crowded = self.crowded_below(room, journal, &review, figures.undecided);
         }
-        let (state, undecided) = self.stored_sizes();
-        self.space.budget.note_no_compaction(journal.logged, state);
-        if self.space.injects(SpaceBug::CompactsLate) {
+        self.review_peers(cx, room, peers, had_limit);
+        crowded
+    }
+
+    /// Shortens each history in proportion, from `before` bytes in total to `after`.
+    fn shorten_histories(&mut self, before: u64, after: u64) {
+        if after < before {
+            for (group, size) in self.watched_groups().collect::<Vec<_>>() {
+                let kept = u128::from(size) * u128::from(after) / u128::from(before);
+                if let Some(replica) = &mut self.replicas[group] {
+                    replica.state.shorten_history(kept as usize);
+                }
+            }
+        }
+    }
+
+    fn crowded_below(
+        &self,
+        room: Room,
+        journal: &Journal,
+        review: &Review,
+        undecided: u64,
+    ) -> Option<u64> {
+        if journal.is_compacting() || self.space.injects(SpaceBug::CompactsLate) {
             return None;
         }
         let fit = |size: u64| room.missing_to_compact(size + undecided) == 0;
-        if !fit(state) && !self.space.budget.is_freeing() {
+        if !fit(review.state) && !self.space.budget.is_freeing() {
             let cut = journal.affordable_cut(|owner| self.checkpoint_size(owner), fit, room.unit);
             return cut.filter(|cut| *cut > journal.crowded);
         }
-        let wants_room = self
-            .replicas
-            .iter()
-            .flatten()
-            .any(Replica::download_waits_for_room);
-        let is_due = || !journal.oldest().is_empty();
-        let budget = &mut self.space.budget;
-        let begins =
-            budget.begin_compaction(room, state + undecided, wants_room, journal.logged, is_due);
-        begins.then(|| journal.end())
+        review.compacts.then(|| journal.end())
     }
 
-    /// Decides which writes this server's disk has room for, and how much the logs may grow.
-    pub(in crate::server) fn review_allowance(
-        &mut self,
-        cx: &Cx<'_>,
-        peers: &Peers,
-        journal: &Journal,
-    ) {
-        let room = self.room(cx);
-        let had_limit = self.space.credit.take().is_some();
-        if Self::is_roomy(room, journal) {
-            self.space.allowance = room.free.map_or(Allowance::UNLIMITED, Allowance::Growth);
-            self.space.missing = 0;
-        } else if self.space.calm.is_none() {
-            self.ration(cx, room, journal);
-        }
+    /// Wakes the replicas that wait for credit, and notes how much room all servers have.
+    fn review_peers(&mut self, cx: &Cx<'_>, room: Room, peers: &Peers, had_limit: bool) {
         if had_limit || self.space.credit.is_some() {
             // This batch of input has ended, so the replicas go on in the next.
             let soonest = cx.now() + Duration::from_micros(1);
@@ -205,16 +240,16 @@ impl Groups {
             && cx.now().since(since) < GRACE;
     }
 
-    fn ration(&mut self, cx: &Cx<'_>, room: Room, journal: &Journal) {
+    fn ration(&mut self, cx: &Cx<'_>, room: Room, journal: &Journal, review: &Review) {
+        let Review {
+            mut allowance,
+            missing,
+            credit,
+            state,
+            ..
+        } = *review;
         let budget = &self.space.budget;
-        let (state, undecided) = self.stored_sizes();
-        let is_compacting = journal.is_compacting() || budget.is_freeing();
-        let (mut allowance, missing) = budget.allowance(room, state, is_compacting);
         let mut replicas = self.replicas.iter().flatten();
-        let open: u64 = replicas.clone().map(Replica::checkpoint_left).sum();
-        let left = is_compacting.then(|| open + self.size_below(journal, journal.crowded));
-        let budget = &mut self.space.budget;
-        let credit = budget.credit(cx.now(), room, (state, undecided), journal.logged, left);
         // Servers that share a disk take turns, and must not use up the room for that meanwhile.
         if replicas.any(Replica::checkpoint_waits_for_room) {
             allowance = allowance.min(Allowance::Deletes);
@@ -271,14 +306,27 @@ impl Groups {
     pub(in crate::server) fn shortage(&self, peers: &Peers, for_maintenance: u64) -> Shortage {
         let unit = self.setup.high_water as u64;
         let refuses = |group| {
+            let voters = self.directory.group(group).voters.len();
             self.directory.agent_of(group).kind.has_quota()
-                && self.allowance(peers, group).refuses_writes(unit)
+                && self.allowance(peers, group).refuses_writes(unit, voters)
         };
         Shortage {
             refuses_writes: (0..self.replicas.len()).any(refuses),
             for_writes: self.space.missing,
             for_maintenance,
+            headroom: Some(self.space.allowance)
+                .filter(|allowance| *allowance != Allowance::UNLIMITED)
+                .map(Allowance::headroom),
+            state: self.stored_size(),
         }
+    }
+
+    /// Returns about how many bytes the checkpoints of all local replicas would have.
+    fn stored_size(&self) -> u64 {
+        let owners = self.owners.iter();
+        let stored = owners.filter(|(_, group)| self.is_stored(**group));
+        let owners = stored.map(|(owner, _)| owner).chain(self.parked.keys());
+        owners.map(|owner| self.checkpoint_size(*owner)).sum()
     }
 
     /// Returns about how many bytes the next checkpoint of a replica has.
@@ -338,7 +386,7 @@ impl Groups {
         ))
     }
 
-    /// Checks that the disks have room for the buckets that the table `next` would move. They pass
+    /// Checks that the disks have room for the replicas and buckets that the table `next` would move. Buckets pass
     /// through the log of their new shard, and no move can pause without holding up calls.
     pub(in crate::server) fn check_room_for_moves(
         &self,
@@ -348,6 +396,13 @@ impl Groups {
         let mut sizes = BTreeMap::<u32, u64>::new();
         for agent in next.agents.iter().filter(|agent| agent.spec.durable) {
             let wanted = next.wanted().find(|wanted| wanted.name == agent.spec.name);
+            for (group, server) in wanted
+                .into_iter()
+                .flat_map(|spec| agent.new_replicas(spec, &next.zones))
+            {
+                let size = sizes.entry(server).or_default();
+                *size = size.saturating_add(self.state_size(group));
+            }
             let shards = wanted.and_then(|wanted| wanted.shards);
             let Some(shards) = shards.filter(|_| shards != agent.spec.shards) else {
                 continue;
@@ -360,7 +415,7 @@ impl Groups {
                 *size = size.saturating_add(share);
             }
         }
-        self.check_room(peers, "changing the number of shards", &sizes)
+        self.check_room(peers, "this change", &sizes)
     }
 
     /// Checks that a part of an import, which needs `needed` of a group's servers, leaves room for

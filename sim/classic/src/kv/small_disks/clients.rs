@@ -43,6 +43,8 @@ pub enum Action {
     PutLater,
     /// Removes the value.
     Delete,
+    /// Makes the store keep its changes for watches, if the service is one.
+    Watch,
 }
 
 /// A request of the scenario.
@@ -111,6 +113,7 @@ impl Dialect for StoreCommands {
         match request.action {
             Action::Get => format!("get k{key}"),
             Action::Delete => format!("delete k{key}"),
+            Action::Watch => "revision".into(),
             Action::Put | Action::Submit | Action::PutLater => {
                 format!("put k{key} {}", request.value())
             }
@@ -120,6 +123,7 @@ impl Dialect for StoreCommands {
     fn reply(&self, line: &str) -> Option<(Option<u64>, Reply)> {
         let reply = match line.split_once(' ') {
             Some(("value", value)) => Reply::Done(value.get(..6)?.parse().ok()),
+            Some(("revision", _)) => Reply::Done(None),
             None if matches!(line, "ok" | "none") => Reply::Done(None),
             _ if line.contains("low on disk space") => Reply::Full,
             _ => Reply::Unknown,

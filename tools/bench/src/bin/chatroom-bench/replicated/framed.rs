@@ -64,6 +64,21 @@ pub(super) struct Framed {
     writes: u64,
 }
 
+impl Framed {
+    /// Returns the session's next put, up to its value.
+    fn next_put(&mut self, key: &str, value: &[u8]) -> String {
+        self.writes += 1;
+        let Self {
+            session, writes, ..
+        } = self;
+        format!(
+            "@{session} {writes} put {}-{key} {}-",
+            key.len(),
+            value.len()
+        )
+    }
+}
+
 impl Connection for Framed {
     type Watch = Subscription;
 
@@ -78,15 +93,22 @@ impl Connection for Framed {
     }
 
     async fn put(&mut self, key: &str, value: &[u8]) -> Res<()> {
-        self.writes += 1;
-        let head = format!(
-            "@{} {} put {}-{key} {}-",
-            self.session,
-            self.writes,
-            key.len(),
-            value.len()
-        );
+        let head = self.next_put(key, value);
         self.socket.ask(&head, value, "ok").await?;
+        Ok(())
+    }
+
+    async fn alternate(&mut self, keys: Vec<String>, value: &[u8]) -> Res<()> {
+        for key in &keys {
+            let head = self.next_put(key, value);
+            self.socket.send(&head, value).await?;
+            self.socket
+                .send(&format!("get {}-{key}", key.len()), b"")
+                .await?;
+        }
+        for expected in ["ok", "value "].repeat(keys.len()) {
+            self.socket.receive(expected).await?;
+        }
         Ok(())
     }
 

@@ -9,6 +9,7 @@ use http::Request;
 use prost::Message;
 use prost::bytes::{Buf, Bytes, BytesMut};
 use tokio::net::TcpStream;
+use tokio::task::JoinSet;
 
 /// The bytes before each gRPC message: a compression flag and the length.
 const HEADER: usize = 5;
@@ -125,6 +126,19 @@ impl Connection for Grpc {
         };
         let response: RangeResponse = self.unary("KV/Range", range).await?;
         Ok(response.pair.map_or(0, |pair| pair.value.len()))
+    }
+
+    /// etcd runs the requests of a connection in any order.
+    async fn alternate(&mut self, keys: Vec<String>, value: &[u8]) -> Res<()> {
+        let mut requests = JoinSet::new();
+        for key in keys {
+            let [mut writer, mut reader] = [self.clone(), self.clone()];
+            let written = key.clone();
+            let value = value.to_vec();
+            requests.spawn_local(async move { writer.put(&written, &value).await });
+            requests.spawn_local(async move { reader.get(&key).await.map(drop) });
+        }
+        requests.join_all().await.into_iter().collect()
     }
 
     async fn watch(port: u16, prefix: String) -> Res<Stream> {

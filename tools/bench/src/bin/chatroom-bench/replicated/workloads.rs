@@ -32,6 +32,8 @@ pub(super) trait Connection: Sized + 'static {
     async fn put(&mut self, key: &str, value: &[u8]) -> Res<()>;
     /// Returns the length of the key's value.
     async fn get(&mut self, key: &str) -> Res<usize>;
+    /// Sends a put and a get for each key without waiting, and then awaits all replies.
+    async fn alternate(&mut self, keys: Vec<String>, value: &[u8]) -> Res<()>;
     /// Opens a connection that follows the keys that begin with `prefix`.
     async fn watch(port: u16, prefix: String) -> Res<Self::Watch>;
 }
@@ -49,6 +51,8 @@ enum Workload {
         read_percent: u8,
         idle_watchers: usize,
     },
+    /// One connection alternates puts and gets, with this many of each in flight.
+    Pipeline { pairs: usize },
     /// One connection writes at a fixed rate. An operation is one change that reaches one watcher.
     FanOut { watchers: usize },
 }
@@ -62,6 +66,7 @@ impl Workload {
                 idle_watchers,
                 ..
             } => read_percent == 0 && idle_watchers == 0,
+            Self::Pipeline { .. } => false,
             Self::FanOut { .. } => true,
         }
     }
@@ -75,7 +80,7 @@ const fn requests(connections: usize, read_percent: u8) -> Workload {
     }
 }
 
-const WORKLOADS: [(&str, Workload); 9] = [
+const WORKLOADS: [(&str, Workload); 10] = [
     ("puts, 1 connection", requests(1, 0)),
     ("puts, 16 connections", requests(16, 0)),
     ("puts, 256 connections", requests(256, 0)),
@@ -83,6 +88,10 @@ const WORKLOADS: [(&str, Workload); 9] = [
     ("50 % gets, 256 connections", requests(256, 50)),
     ("95 % gets, 16 connections", requests(16, 95)),
     ("95 % gets, 256 connections", requests(256, 95)),
+    (
+        "50 % gets, 1 pipeline of 64",
+        Workload::Pipeline { pairs: 32 },
+    ),
     (
         "fan-out to 256 watchers",
         Workload::FanOut { watchers: 256 },
@@ -238,6 +247,10 @@ async fn start<C: Connection>(
                 tasks.spawn_local(request(connection, read_percent, load.clone()));
             }
         }
+        Workload::Pipeline { pairs } => {
+            let connection = C::open(store.port(leader)).await?;
+            tasks.spawn_local(alternate(connection, pairs, load.clone()));
+        }
         Workload::FanOut { watchers } => {
             for number in 0..watchers {
                 tasks.spawn_local(follow(watch(number, PREFIX.into()).await?, load.clone()));
@@ -257,6 +270,14 @@ async fn request(mut connection: impl Connection, read_percent: u8, load: Rc<Loa
             return Err(format!("the value of {key} does not have {VALUE_BYTES} bytes").into());
         }
         load.count(1);
+    }
+}
+
+async fn alternate(mut connection: impl Connection, pairs: usize, load: Rc<Load>) -> Res<()> {
+    loop {
+        let keys = (0..pairs).map(|_| load.random_key()).collect();
+        connection.alternate(keys, load.random_value()).await?;
+        load.count(2 * pairs);
     }
 }
 
