@@ -3,8 +3,10 @@
 import asyncio
 import contextlib
 import dataclasses
+import itertools
 import random
 import secrets
+import sys
 import unittest
 from typing import Any, Optional
 from unittest import mock
@@ -91,6 +93,38 @@ class Maps(unittest.TestCase):
             with mock.patch.object(self.stored, "read", wraps=self.stored.read) as read:
                 self.act(lambda book, ctx, action=action: action(book.numbers))
             self.assertEqual([int(call.args[0][-1]) for call in read.call_args_list], limits)
+
+    def test_a_loop_skips_the_keys_that_are_added_meanwhile(self):
+        def extend(book, ctx):
+            book.numbers["000a"] = 0
+            return [book.numbers.update({key + "x": 0, "099": 0}) or key for key in book.numbers]
+
+        keys = [f"{n:03}" for n in range(100)]
+        self.act(lambda book, ctx: book.numbers.update(dict.fromkeys(keys, 1)))
+        self.assertEqual(self.act(extend), sorted([*keys, "000a"]))
+
+    def test_alternating_changes_and_range_reads_take_linear_work(self):
+        def work(step, count):
+            calls = itertools.count()
+
+            def run(book, ctx):
+                sys.setprofile(lambda *_: next(calls))
+                for number in range(count):
+                    step(book.numbers, number)
+                sys.setprofile(None)
+
+            self.act(lambda book, ctx: book.numbers.clear() or book.numbers.update({f"{n:04}": n for n in range(999)}))
+            self.act(run)
+            return next(calls)
+
+        for step in [
+            lambda numbers, _: numbers.popitem(),
+            lambda numbers, _: numbers.pop(next(reversed(numbers))),
+            lambda numbers, _: numbers.pop(list(numbers.keys(limit=2))[1]),
+            lambda numbers, n: numbers.pop(next(numbers.keys(stop=f"{n + 5:04}", limit=1))),
+            lambda numbers, n: (numbers.update({f"x{n}": n}), next(iter(numbers))),
+        ]:
+            self.assertLess(work(step, 800), 10 * work(step, 100))
 
     def test_a_loop_may_remove_items(self):
         def halve(book, ctx):

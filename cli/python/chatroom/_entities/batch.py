@@ -14,7 +14,6 @@ from collections.abc import Callable, Sequence
 from .._errors import UnavailableError
 from . import protocol
 from .host import Host
-from .maps import Range
 from .protocol import Task
 from .read_ahead import AccessPattern
 from .warning import NamedWarning
@@ -134,8 +133,7 @@ class _Batch(Host):
             changes = {low[1:]: changes[low[1:]]} if low[1:] in changes else {}
             is_known = is_known or bool(changes)
         else:
-            bounds = Range(low, high)
-            changes = {key: text for key, text in changes.items() if bounds.has(key)}
+            changes = {key: text for key, text in changes.items() if _is_within(key, low, high)}
         ask = functools.partial(self._ask, task, "items", name)
         stored = ["0"] if is_known else ask(low, high, direction, limit)
         if not changes:
@@ -157,3 +155,9 @@ class _Batch(Host):
         if count and int(limit) and not items:
             raise _wait_for_commit()
         return [str(count), *(field for item in items for field in item)]
+
+
+def _is_within(key: str, low: str, high: str) -> bool:
+    """Takes two bounds as a `read` has them: `[KEY` with that key, `(KEY` without it, or empty."""
+    is_above = key > low[1:] or low == "[" + key
+    return is_above and (not high or key < high[1:] or high == "[" + key)

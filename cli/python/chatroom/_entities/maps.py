@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-import heapq
 import itertools
 import re
 from collections.abc import Callable, ItemsView, Iterator, KeysView, Mapping, MutableMapping, ValuesView
-from typing import Any, NamedTuple, NoReturn, Protocol, TypeVar, overload
+from typing import Any, NoReturn, Protocol, TypeVar, overload
 
 from . import protocol, wire
 from .codec import ANY, Codec, Either, Modes, Unknown, infer, marks, trust
 from .codec.items import reading_stored
+from .key_order import END, NEXT, KeyOrder
 from .read_ahead import ReadAhead
 from .wire import Mismatch
 
@@ -46,22 +46,6 @@ class Source(Protocol):
 
     def give_up(self, error: Mismatch) -> NoReturn:
         """Leaves the call to code that can read the stored data."""
-
-
-class Range(NamedTuple):
-    """Two bounds as a `read` has them: `[KEY` with that key, `(KEY` without it, or empty."""
-
-    low: str = ""
-    high: str = ""
-
-    def has(self, key: str) -> bool:
-        low, high = self.low[1:], self.high[1:]
-        is_above = key > low or (key == low and self.low[0] == "[")
-        return is_above and (not self.high or key < high or (key == high and self.high[0] == "["))
-
-    def is_empty(self) -> bool:
-        low, high = self.low[1:], self.high[1:]
-        return bool(self.high) and (low > high or (low == high and not (low and self.has(low))))
 
 
 class Versioned(Either):
@@ -147,14 +131,18 @@ class Map(MutableMapping[str, V]):
         # Outside a call there is none, and nothing is stored.
         self._source: Source | None = None
         self._unknown: Unknown = {}
-        # What has been fetched: each page with its range's count, and each item's JSON, or None if it is missing.
-        self._pages: dict[tuple[Range, bool, int], tuple[int, list[str]]] = {}
+        # What has been fetched: the number of stored items, and each item's JSON, or None if it is missing.
+        self._count: int | None = None
         self._stored: dict[str, str | None] = {}
         self._read_ahead: ReadAhead | None = None
         # The values that the call has read, and may change in place.
         self._read: dict[str, V] = {}
         self._assigned: dict[str, V] = {}
         self._removed: dict[str, None] = {}
+        self._order = KeyOrder(self._removed)
+        # Numbers the keys in the order in which they became assigned, so that a loop can skip the later ones.
+        self._additions: dict[str, int] = {}
+        self._addition_count = 0
         # The keys that may need an effect, each with its JSON if the value can't change in place.
         self._touched: dict[str, str | None] = {}
         self._is_cleared = False
@@ -187,6 +175,9 @@ class Map(MutableMapping[str, V]):
         self._check_change()
         text = self._encode(wire.name(key, f"a key of {self._place}"), value, self._unknown)
         self._before_change(key)
+        if key not in self._assigned:
+            self._order.add(key)
+            self._additions[key] = self._addition_count = self._addition_count + 1
         self._assigned[key] = value
         self._touched[key] = text if type(value) in _IMMUTABLE else None
 
@@ -197,23 +188,24 @@ class Map(MutableMapping[str, V]):
         self._before_change(key)
         self._assigned.pop(key, None)
         self._removed[key] = self._touched[key] = None
+        self._order.discard(key)
 
     def __len__(self) -> int:
+        stored = self._page("", END, False, 0)[0] if self._count is None else self._count
         if self._length is None:
-            self._length = self._page(Range(), False, 0)[0]
-        has_stored = self._page(Range(), False, 0)[0] > 0
+            self._length = stored
         for key, was_counted in list(self._uncounted.items()):
             if was_counted is None:
-                was_counted = has_stored and self._is_stored(key)
+                was_counted = stored > 0 and self._is_stored(key)
             self._length += (key in self._assigned) - was_counted
             del self._uncounted[key]
         return self._length
 
     def __iter__(self) -> Iterator[str]:
-        return self._keys(Range(), False, None)
+        return self._keys("", END, False, None)
 
     def __reversed__(self) -> Iterator[str]:
-        return self._keys(Range(), True, None)
+        return self._keys("", END, True, None)
 
     def __repr__(self) -> str:
         return f"Map({dict(self)!r})" if self._source is None else f"<the Map {self._place}>"
@@ -222,7 +214,8 @@ class Map(MutableMapping[str, V]):
         """Removes all items, without reading them."""
         self._check_change()
         self._is_cleared = True
-        self._length = 0
+        self._length = self._count = 0
+        self._order.clear()
         for table in (self._read, self._assigned, self._removed, self._touched, self._uncounted):
             table.clear()
 
@@ -261,45 +254,35 @@ class Map(MutableMapping[str, V]):
     ) -> Iterator[str]:
         if limit is not None:
             wire.count(limit, f"{self._place}: limit", 0)
-        bounds = Range(self._bound(start, "start", "[", "("), self._bound(stop, "stop", "(", "["))
-        return itertools.islice(self._keys(bounds, reverse, limit), limit)
+        low = "" if start is None else self._bound(start, "start")
+        high = END if stop is None else self._bound(stop, "stop")
+        return itertools.islice(self._keys(low, high, reverse, limit), limit)
 
-    def _bound(self, key: str | None, name: str, bracket: str, bracket_if_cut: str) -> str:
-        if key is None:
-            return ""
+    def _bound(self, key: str, name: str) -> str:
         place = f"{self._place}: {name}"
         if not isinstance(key, str):
             raise wire.expected("a string", key, place)
         prefix = wire.bounded(_CONTROL.split(key)[0], 2 * protocol.MAX_NAME, place)
-        return (bracket if prefix == key else bracket_if_cut) + prefix
+        return prefix if prefix == key else prefix + NEXT
 
-    def _keys(self, bounds: Range, reverse: bool, limit: int | None) -> Iterator[str]:
+    def _keys(self, start: str, stop: str, reverse: bool, limit: int | None) -> Iterator[str]:
         """Skips the keys that are removed meanwhile, and those that are added."""
-        assigned = sorted(filter(bounds.has, self._assigned), reverse=reverse)
-        merged = heapq.merge(self._stored_keys(bounds, reverse, limit or _FIRST_PAGE), assigned, reverse=reverse)
-        return (key for key, _ in itertools.groupby(merged) if key in self)
+        before = self._addition_count
+        keys = self._order.walk(start, stop, reverse, limit or _FIRST_PAGE, self._page)
+        return (key for key in keys if self._additions.get(key, 0) <= before or self._stored.get(key) is not None)
 
-    def _stored_keys(self, bounds: Range, reverse: bool, size: int) -> Iterator[str]:
-        while not bounds.is_empty():
-            size = min(size, protocol.MAX_PAGE)
-            count, keys = self._page(bounds, reverse, size)
-            yield from keys
-            if len(keys) >= count:
-                return
-            bounds = bounds._replace(high=f"({keys[-1]}") if reverse else bounds._replace(low=f"({keys[-1]}")
-            size *= 2
-
-    def _page(self, bounds: Range, reverse: bool, size: int) -> tuple[int, list[str]]:
+    def _page(self, start: str, stop: str, reverse: bool, size: int) -> tuple[int, list[str]]:
         """Returns how many stored keys a range has, and the first of them."""
-        if self._source is None or self._is_cleared:
+        if self._source is None or stop == NEXT:
             return 0, []
-        if (bounds, reverse, size) not in self._pages:
-            count, *page = self._source.read("items", self._name, *bounds, "desc" if reverse else "asc", str(size))
-            for key, text in zip(page[::2], page[1::2]):
-                self._stored.setdefault(key, text)
-            self._pages[bounds, reverse, size] = int(count), page[::2]
-            self._pages[bounds, False, 0] = int(count), []
-        return self._pages[bounds, reverse, size]
+        low = "(" + start[:-1] if start.endswith(NEXT) else start and "[" + start
+        high = "[" + stop[:-1] if stop.endswith(NEXT) else "" if stop == END else "(" + stop
+        count, *page = self._source.read("items", self._name, low, high, "desc" if reverse else "asc", str(size))
+        for key, text in zip(page[::2], page[1::2]):
+            self._stored.setdefault(key, text)
+        if not (low or high):
+            self._count = int(count)
+        return int(count), page[::2]
 
     def _is_stored(self, key: str) -> bool:
         if self._is_cleared:
