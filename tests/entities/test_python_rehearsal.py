@@ -438,6 +438,14 @@ class Checks(unittest.TestCase):
             worker.run()
             self.assertRegex(" ".join(worker.rest()), "^violated no-network .*'true'")
 
+    def test_asking_for_the_platform_starts_no_program(self):
+        worker = Worker(self, {"app.py": app("""
+            import platform
+            def act(): return bool(platform.platform() and platform.architecture())
+            """)})
+        worker.ask("isolate")
+        self.assertIs(worker.act(), True)
+
     def test_a_new_interpreter_counts_as_a_program(self):
         worker = Worker(self, {"app.py": app("""
             import multiprocessing

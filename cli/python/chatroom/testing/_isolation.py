@@ -12,6 +12,7 @@ import subprocess
 import sys
 import threading
 import time
+import traceback
 from types import SimpleNamespace
 from typing import Any
 
@@ -187,6 +188,9 @@ def _block_network(event: str, arguments: tuple[Any, ...]) -> None:
 
 def _block_program(event: str, arguments: tuple[Any, ...]) -> None:
     if event in _PROGRAM_EVENTS:
+        # The clients of many services describe the system. Python then tries `uname` or `file`, but can do without.
+        if any(frame.f_globals.get("__name__") == "platform" for frame, _ in traceback.walk_stack(sys._getframe())):
+            raise FileNotFoundError("a test on real data starts no programs")
         raise NetworkUse(
             f"a start of the program {os.fsdecode(arguments[_PROGRAM_EVENTS[event]])!r} in a test on real data: "
             'replace the function that starts it, with @chatroom.testing.mock("MODULE.FUNCTION")'

@@ -6,10 +6,14 @@ use crate::user::past::address;
 use crate::user::samples::FeatureCounts;
 use crate::user::summary::{DryRuns, Summary};
 use crate::user::warning::{Name, Warning};
+use crate::user::worker::SERVABLE;
 use chatroom_agents::backup::saved::SavedEntity;
 use chatroom_entity_protocol::limits::MAX_PAYLOAD;
 use std::collections::{BTreeMap, BTreeSet};
 
+/// Why the old code may fail here on data that it serves in production.
+const PACKAGES: &str =
+    " (an upgraded package is a likely cause, since both versions run on the new one)";
 /// The survey ends after this many certain failures, since reporting one is slow in a worker.
 const MAX_FAILURES: usize = 10_000;
 /// It also ends when this many workers have crashed or hung.
@@ -355,11 +359,14 @@ impl Concern {
         match self {
             Self::Stuck => format!("left out {who}, already stuck in the backup: {detail}"),
             Self::OldFails(property) => {
-                format!("left out {who}, where the old code violates {property} too: {detail}")
+                let cause = if property == SERVABLE { PACKAGES } else { "" };
+                format!(
+                    "left out {who}, where the old code violates {property} too{cause}: {detail}"
+                )
             }
             Self::OldPostpones(handler) => {
                 format!(
-                    "left out {who}, whose pending {handler} the old code can't run either: {detail}"
+                    "left out {who}, whose pending {handler} the old code can't run either{PACKAGES}: {detail}"
                 )
             }
             Self::BothFail(handler) => {
