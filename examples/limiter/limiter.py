@@ -18,7 +18,7 @@ class Decision:
     retry_after: float = 0.0
 
 
-@chatroom.entity(io=False)
+@chatroom.entity(io=False, validate="input")
 class Limiter:
     tokens: float = BURST
     updated: float = 0.0

@@ -11,7 +11,8 @@ import random
 import unittest
 from collections.abc import Generator, Iterable
 from decimal import Decimal
-from typing import Annotated, Any, Generic, Optional, TypeVar, Union
+from typing import Annotated, Any, Generic, Literal, Optional, TypeVar, Union
+from unittest import mock
 
 import chatroom
 from chatroom._entities.definition import type_of
@@ -157,6 +158,19 @@ class Iterables(Stored):
             self.assertEqual(list(items), [])
         self.assertRegex(logs.output[0], r"test_entity_libraries.py:\d+: .* `field\[:\]`")
         self.assertEqual(list(kind(part=items).part), [1, 2])
+
+    def test_a_partly_read_field_warns_when_it_is_stored_or_read_again(self):
+        for seed, validate, is_stored in itertools.product(range(12), MODES, (True, False)):
+            hint, data, find = nested(Iterable[int], [1, 2, 3], seed)
+            self.start(hint, validate)
+            value = self.seen["value"] = hint(**data)
+            self.keeper.put()
+            field = find(next(self.readings()) if is_stored else value)
+            with self.subTest(seed=seed, validate=validate), mock.patch("chatroom._entities.codec.items._warn") as warn:
+                next(iter(field))
+                warn.assert_not_called()
+                list(field) if is_stored else self.keeper.put()
+                self.assertRegex("{} {} {}".format(*warn.call_args.args), "test_entity_libraries.py .* a `list`")
 
     def test_printing_a_field_does_not_read_it(self):
         self.start(kind := model(Iterable[int]), "always")
@@ -391,6 +405,53 @@ class Attributes(Stored):
             with self.subTest(value):
                 self.start(hint, "input", value)
                 self.assertRaisesRegex(chatroom.FailedError, way_out, self.keeper.put)
+
+
+class Advice(Stored):
+    def refusal(self, hint, validate, value):
+        self.start(hint, validate, value)
+        with self.assertRaises(chatroom.FailedError) as raised:
+            self.keeper.put()
+        return str(raised.exception)
+
+    def test_no_dump_is_advised_that_would_lose_data(self):
+        class Private(BaseModel):
+            _size: int = 0
+
+        private, base = Private(), model(int)
+        private._size = 1
+        derived = pydantic.create_model("Derived", __base__=base, more=(int, 1))(part=1)
+        for hint, part in [(pydantic.SecretStr, "t"), (base, derived), (Private, private)]:
+            # The refusal may also be for another field, beside the one that a dump would lose.
+            for other in [1] if hint is Private else [1, Decimal(1)]:
+                kind = pydantic.create_model("Pair", other=(Any, ...), part=(hint, ...))
+                value = model(kind)(part=kind(other=other, part=part))
+                with self.subTest(value):
+                    self.assertNotIn("model_dump", self.refusal(type(value), "input", value))
+
+    def test_a_tag_chooses_the_member_whose_error_is_shown(self):
+        for make, validate in itertools.product((TypedDict, self.model_with), MODES):
+            members = [make(role, {"text": str, "role": Literal[role]}) for role in "abc"]
+            self.start(Union[tuple(members)], validate)
+            value = {"text": 1, "role": "b"}
+            self.assertRaisesRegex(chatroom.InvalidError, r"value\.text: ", self.keeper.enter, value=value)
+        members = [TypedDict(role, {"role": Literal[role]}) for role in "abc"]
+        self.assertIn(".more: unknown field", self.refusal(Union[tuple(members)], "input", {"role": "c", "more": 1}))
+
+    @staticmethod
+    def model_with(name, hints):
+        return pydantic.create_model(name, **{field: (hint, ...) for field, hint in hints.items()})
+
+    def test_the_other_mode_is_named_only_if_it_accepts_the_value(self):
+        anything, positive = model(Any), model(pydantic.PositiveInt)
+        negative, wrong = positive(part=1), positive(part=1)
+        negative.part, wrong.part = -1, "x"
+        with mock.patch("chatroom._entities.codec.changes.report") as report:
+            self.assertIn('"always" accepts it, but warns', self.refusal(anything, "input", anything(part=Decimal(1))))
+            report.assert_not_called()
+        self.assertIn('"input" accepts it', self.refusal(positive, "always", negative))
+        for validate in MODES:
+            self.assertNotIn("validate=", self.refusal(positive, validate, wrong))
 
 
 def without_prefix(text):

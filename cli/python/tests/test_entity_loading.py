@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shutil
 import socket
 import subprocess
@@ -10,6 +11,7 @@ import tempfile
 import textwrap
 import unittest
 from pathlib import Path
+from unittest import mock
 
 TIMEOUT = 90
 TILL = """
@@ -62,6 +64,39 @@ class Loading(unittest.TestCase):
     def failure(self):
         self.assertEqual(self.process.wait(TIMEOUT), 1)
         return (self.folder / "log").read_text()
+
+    def test_whatever_holds_a_validator_without_choosing_a_mode_gets_a_note(self):
+        self.write({"main.py": """
+            import chatroom, dataclasses
+
+            @dataclasses.dataclass
+            class Plain:
+                size: int
+
+            @dataclasses.dataclass
+            class Card:
+                def __post_init__(self): ...
+
+            @chatroom.entity
+            class Wallet:
+                cards: chatroom.Map[list[Card]] = chatroom.Map()
+
+            @chatroom.entity(validate="always")
+            class Purse:
+                cards: list[Card] = []
+
+            @chatroom.entity
+            class Box:
+                parts: list[Plain] = []
+
+            @chatroom.task
+            def pay(task, card: Card): ...
+            """})
+        with mock.patch.dict(os.environ, CHATROOM_WORKER_PROTOCOL="2"):
+            self.start("main.py")
+        self.assertIn("manifest", self.ask())
+        notes = re.findall("note: the (.*) validates Card", (self.folder / "log").read_text())
+        self.assertEqual(notes, ["entity type Wallet", "task pay"])
 
     def test_a_neighbour_that_imports_the_application_by_its_full_name_gets_the_same_classes(self):
         main = "from shop import parts\nclass Coin: ...\ndef price(): return parts.coin() is Coin" + TILL

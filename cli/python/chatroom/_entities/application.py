@@ -8,13 +8,14 @@ import importlib.util
 import os
 import sys
 import traceback
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from types import ModuleType
 from typing import cast
 
 from .._startup import restore_path
 from . import background_tasks
 from .definition import EntityType, is_entity, type_of
+from .host import Code
 from .logs import format_traceback
 from .loops import unbind_from_loop
 from .wire import Mismatch, describe
@@ -44,6 +45,18 @@ def load(path: str, exists: Callable[[str], bool] = os.path.exists) -> dict[str,
     if not types:
         raise TypeError(f"{path} has no entity type: expected a class with the decorator @chatroom.entity")
     return types
+
+
+def notes(code: Code) -> Iterator[str]:
+    """Yields a line for each entity type and task that should choose its mode. No test fails for one."""
+    holders = [(f"the entity type {name}", kind.mode, kind.stored()) for name, kind in code.types.items()]
+    holders += [(f"the task {name}", task.mode, task.signature.stored()) for name, task in code.tasks.items()]
+    for holder, mode, parts in holders:
+        if not mode.is_chosen and (classes := [kind for part in parts for kind in part.builder.validated()]):
+            yield (
+                f"note: {holder} validates {classes[0].__name__} again at each read: "
+                'give it validate="input" to keep values as they are, or validate="always" to end this note'
+            )
 
 
 def import_level(tree: ast.AST) -> int:

@@ -38,7 +38,7 @@ def task(
     timeout: float | timedelta = 600,
     backoff: float | timedelta = 1,
     concurrency: int = 100,
-    validate: Literal["always", "input"] = "always",
+    validate: Literal["always", "input"] | None = None,
     in_clear: Sequence[str] = (),
 ) -> Callable[[F], F]: ...
 def task(
@@ -49,7 +49,7 @@ def task(
     timeout: float | timedelta = 600,
     backoff: float | timedelta = 1,
     concurrency: int = 100,
-    validate: Literal["always", "input"] = "always",
+    validate: Literal["always", "input"] | None = None,
     in_clear: Sequence[str] = (),
 ) -> Any:
     """Declares a background task, which handlers start with `Context.start`. Its first parameter is a `Task`.

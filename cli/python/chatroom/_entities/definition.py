@@ -46,7 +46,7 @@ def entity(
     upgrade: Upgrade | None = None,
     index: Sequence[str] = (),
     io: bool = True,
-    validate: Literal["always", "input"] = "always",
+    validate: Literal["always", "input"] | None = None,
     in_clear: Sequence[str] = (),
 ) -> Callable[[type[E]], type[E]]: ...
 def entity(
@@ -57,7 +57,7 @@ def entity(
     upgrade: Upgrade | None = None,
     index: Sequence[str] = (),
     io: bool = True,
-    validate: Literal["always", "input"] = "always",
+    validate: Literal["always", "input"] | None = None,
     in_clear: Sequence[str] = (),
 ) -> Any:
     """Makes a class an entity type, with one durable instance for each key.
@@ -72,7 +72,8 @@ def entity(
     - `io=False` declares that the handlers and `upgrade` do no I/O. Servers then run a key's calls in batches and
       speculatively, before the log commits them, and may discard any run of a handler.
     - `validate="input"` runs validators and `__post_init__` only on input, so stored values come back unchanged. This
-      setting is recommended wherever a class has a validator. By default, validators also run at each read.
+      setting is recommended wherever a class has a validator. With `"always"`, validators also run at each read. That
+      is the default, but then a worker logs a note for each type that holds such a class.
     - `in_clear` lists fields, such as `"Entry.at"`, that have both a serializer and a validator, and that
       `validate="input"` may store without running the serializer. Such a field is rejected unless it is listed, because
       the serializer and validator may be meant to encrypt it.
@@ -374,9 +375,13 @@ class EntityType:
             codecs[name] = maps.Versioned(self._storing(partial(Builder.field, hint=arguments[0], place=place)), default())
         return codecs
 
+    def stored(self) -> list[Modes[Any]]:
+        """Returns the codecs of the state, and of each map."""
+        return [self._modes, *(codec.modes for codec in self.maps.values())]
+
     @cached_property
     def _loads(self) -> Callable[[str, str], Any]:
-        return loader_for([self._modes, *(codec.modes for codec in self.maps.values())])
+        return loader_for(self.stored())
 
     @cached_property
     def _attributes(self) -> set[str]:
@@ -470,7 +475,7 @@ class EntityType:
         try:
             data = self.fields.encode(instance, unknown)
         except Mismatch as error:
-            raise error.within(self.name) from None
+            raise self._modes.advise(error, lambda fields: fields.encode(instance, None)).within(self.name) from None
         if self.version > 1:
             data[_VERSION] = self.version
         return marks.dumps(self._modes.mark(data), f"the state of {self.name}")

@@ -125,9 +125,13 @@ class Signature:
         except TypeError as error:
             raise Mismatch(str(error)) from None
 
+    def stored(self) -> list[Modes[Any]]:
+        """Returns the codecs with which the arguments and the result are stored."""
+        return [self._passed, self._whole_result.modes]
+
     def check_stored(self) -> None:
         """Raises `TypeError` unless the arguments and the result can be stored in this mode."""
-        for modes in (self._passed, self._whole_result.modes):
+        for modes in self.stored():
             if modes.refusal:
                 raise TypeError(f"{self.place}: {modes.refusal}")
 
@@ -144,7 +148,10 @@ class Signature:
             return marks.dumps(self._encode(self.parameters, args, kwargs), self.place, limit)
         writer, modes = self._from_client if is_client else (self._exact().own, self._passed)
         # A client's context outlives the call, and must not keep what is overruled.
-        data = contextvars.copy_context().run(self._encode, writer, args, kwargs)
+        try:
+            data = contextvars.copy_context().run(self._encode, writer, args, kwargs)
+        except Mismatch as error:
+            raise (error if is_client else modes.advise(error, lambda other: self._encode(other, args, kwargs))) from None
         try:
             return marks.dumps(modes.mark(data), self.place, limit)
         except Mismatch as error:

@@ -88,5 +88,6 @@ def _readable(verbatim: Callable[[Any], Collection[str]], part: Any, data: Any) 
     elif type(data) is list and isinstance(part, (set, frozenset)):
         return in_order(data)
     elif data == _MASK and hasattr(part, "get_secret_value"):
-        raise Mismatch("expected no secret, which pydantic would replace with asterisks")
+        problem = "expected no secret, which pydantic would replace with asterisks"
+        raise Mismatch(f"{problem}: store its `get_secret_value()`, if disks and backups may hold that")
     return data

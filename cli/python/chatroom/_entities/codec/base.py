@@ -61,6 +61,10 @@ class Codec(ABC):
     def schema(self, schemas: Schemas) -> Schema:
         """Returns the JSON schema of the data."""
 
+    def tags(self) -> dict[str, Collection[Any]]:
+        """Returns the values of each `Literal` field, by which a union tells its members apart."""
+        return {}
+
     def passes(self, items: Collection[Any]) -> bool:
         """Returns True only if both directions leave all these as they are, which spares a call for each."""
         return False

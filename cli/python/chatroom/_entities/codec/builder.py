@@ -195,6 +195,11 @@ class Builder:
         within = [kind for model in self._models for kind in model.classes() if dataclasses.is_dataclass(kind)]
         return [*within, *(codec.kind for codec in self._known.values() if isinstance(codec, ExactDataclass))]
 
+    def validated(self) -> list[type]:
+        """Returns the classes so far whose validators run at each read."""
+        records = [codec.kind for codec in self._known.values() if isinstance(codec, Dataclass) and codec.validates]
+        return [*records, *(kind for model in self._models if model.has_validators for kind in model.classes()[:1])]
+
     def field(self, hint: Any, place: str, default: object = None) -> Codec:
         """Returns the codec of a field or a parameter, or raises a `TypeError` that names its place."""
         outer, self._place = self._place, place

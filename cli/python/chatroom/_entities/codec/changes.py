@@ -20,6 +20,8 @@ T = TypeVar("T")
 _MAX_ROUNDS = 4
 _GUIDE = "docs/entities/types.md"
 _REPLACED: ContextVar[list[str] | None] = ContextVar("chatroom.replaced", default=None)
+# Within a trial, this takes the warnings.
+WITHHELD: ContextVar[list[NamedWarning] | None] = ContextVar("chatroom.withheld", default=None)
 
 
 @functools.lru_cache(maxsize=1024)
@@ -36,7 +38,8 @@ report: Callable[[NamedWarning], None] = log_once
 
 def warn(name: str, place: str, text: str) -> None:
     """Warns about the value of a field or parameter."""
-    report(NamedWarning(name, place, text))
+    withheld = WITHHELD.get()
+    (report if withheld is None else withheld.append)(NamedWarning(name, place, text))
 
 
 def replaced(place: str) -> None:
@@ -105,7 +108,7 @@ def _has_same_data(written: Any, read: Any) -> bool:
     if layout := layout_of(type(written)):
         if layout_of(type(read)):
             return False
-        fields = {key: getattr(written, name, None) for name, key in layout.keys.items()}
+        fields = {key: getattr(written, name) for name, key in layout.keys.items() if hasattr(written, name)}
         fields.update(getattr(written, "__pydantic_extra__", None) or {})
         return is_retyped(written.root if layout.is_root else fields, read)
     if isinstance(written, dict) and isinstance(read, dict):

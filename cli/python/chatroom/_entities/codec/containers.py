@@ -9,6 +9,7 @@ from typing import Any
 
 from ..wire import Mismatch, expected
 from .base import Codec, Convert, Schema, Schemas, Unknown
+from .items import listed
 from .scalars import STRING
 
 
@@ -48,7 +49,7 @@ class Array(Codec):
             raise expected(f"a {self._accepted.__name__}", value)
         if self._kind is collections.deque and value.maxlen is not None:
             raise expected("a deque without `maxlen`, which would not be stored", value)
-        items = list(value)
+        items = listed(value)
         items = self._item.encode_all(items, unknown) or each(itertools.repeat(self._item.encode), items, unknown)
         return in_order(items) if self._kind in (set, frozenset) or isinstance(value, (set, frozenset)) else items
 

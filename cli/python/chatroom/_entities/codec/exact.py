@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import itertools
 import json
@@ -11,7 +12,8 @@ from ..wire import Mismatch, expected, spell
 from . import history, marks
 from .adapters import checking, dump, schema_of
 from .base import Codec, Schema, Schemas, Unknown
-from .changes import loss
+from .changes import is_retyped, loss
+from .iterables import drain
 from .parts import difference, layout_of, origin_of
 from .records import Row, default_of
 
@@ -146,7 +148,8 @@ class ExactModel(Row):
         if not (self._private or len(value.__dict__) != len(self.fields.codecs)):
             return self._encode(value, unknown)
         if missing := sorted(self.fields.codecs.keys() - value.__dict__.keys()):
-            raise Mismatch(f"missing, expected {self.fields.codecs[missing[0]].name}{_WAY_OUT}", f".{missing[0]}")
+            error = Mismatch(f"missing, expected {self.fields.codecs[missing[0]].name}", f".{missing[0]}")
+            raise _with_way_out(error, value)
         if self._private:
             self._check_private(value)
         data = self._encode(value, unknown)
@@ -166,7 +169,7 @@ class ExactModel(Row):
                 # Pydantic does not check defaults, as in `count: int = None`. The reader supplies such a one again.
                 if name not in given and name in self.fields.defaults and fields[name] == self.fields.defaults[name]():
                     continue
-                raise _with_way_out(error).within(f".{name}") from None
+                raise _with_way_out(error, value).within(f".{name}") from None
             key = self._keys[name]
             data[key if name in given else marks.marked(key, marks.UNSET, item)] = item
         if unknown and id(value) in unknown:
@@ -175,7 +178,7 @@ class ExactModel(Row):
             try:
                 data.update(self.extra.encode(value.__pydantic_extra__, unknown))
             except Mismatch as error:
-                raise _with_way_out(error) from None
+                raise _with_way_out(error, value) from None
         return data
 
     def _check_private(self, value: Any) -> None:
@@ -193,8 +196,15 @@ class ExactModel(Row):
         return None
 
 
-def _with_way_out(error: Mismatch) -> Mismatch:
-    return Mismatch(error.args[0].removesuffix(_WAY_OUT) + _WAY_OUT, error.path)
+def _with_way_out(error: Mismatch, model: Any) -> Mismatch:
+    """Advises a dump only if that loses nothing but types. It masks secrets, and omits the fields of a subclass."""
+    problem = error.args[0].removesuffix(_WAY_OUT)
+    # Such an error is about an attribute that is no field, which no dump has.
+    if 'validate="always"' not in problem:
+        with contextlib.suppress(Mismatch), checking("a dump"):
+            data = dump(model.__pydantic_serializer__, drain(model))
+            problem += _WAY_OUT if is_retyped(model, data) else ""
+    return Mismatch(problem, error.path)
 
 
 def _is_equal(read: Any, written: Any) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import inspect
 import itertools
 import sys
 from collections.abc import Callable, Iterable, Iterator
@@ -27,6 +28,8 @@ class Items(list[Any]):
         super().__init__(items)
         self._is_stored = is_stored or _IS_STORED.get()
         self._loop: _Loop = None
+        # The file and the line of the latest loop.
+        self._place = "", 0
 
     def __iter__(self) -> Iterator[Any]:
         reader = sys._getframe(1)
@@ -34,10 +37,13 @@ class Items(list[Any]):
         if module.partition(".")[0] in _WRITERS and module != __name__:
             return super().__iter__()
         self._lend()
+        place = reader.f_code.co_filename, reader.f_lineno
         if self._is_stored:
+            self.warn_if_partly_read()
             self._loop = None
         elif self._loop and self and module != __name__:
-            _warn_of_second_loop(reader.f_code.co_filename, reader.f_lineno)
+            _warn(*place, "skips the items that this call has read before: to get all of them, read `field[:]`")
+        self._place = place
         # `yield from` would close the generator itself.
         return itertools.chain(self._current_loop())
 
@@ -50,6 +56,12 @@ class Items(list[Any]):
 
     def __reduce__(self) -> tuple[Any, ...]:
         return Items, (self[:], self._is_stored)
+
+    def warn_if_partly_read(self) -> None:
+        """Warns that the next reader starts at the first item, whereas in 0.1.3 it got only the rest."""
+        if inspect.isgenerator(self._loop) and inspect.getgeneratorstate(self._loop) == inspect.GEN_SUSPENDED:
+            text = "that this loop has partly read keeps all its items when it is read again, stored or passed on"
+            _warn(*self._place, f"{text}: make it a `list`, and slice that")
 
     def _current_loop(self) -> Iterator[Any]:
         self._loop = self._loop or (item for item in super().__iter__())
@@ -64,7 +76,10 @@ class Items(list[Any]):
 
 def listed(value: Iterable[T]) -> list[T]:
     """Returns all items of a field, or the rest of any other iterator, such as a `chain` that leads into a field."""
-    return value[:] if isinstance(value, Items) else list(value)
+    if not isinstance(value, Items):
+        return list(value)
+    value.warn_if_partly_read()
+    return value[:]
 
 
 def reading_stored(read: Callable[..., T], *arguments: Any) -> T:
@@ -103,9 +118,8 @@ serializing = functools.partial(_lending, True)
 
 
 @functools.lru_cache(maxsize=1024)
-def _warn_of_second_loop(path: str, line: int) -> None:
+def _warn(path: str, line: int, text: str) -> None:
     # This is no named warning, which would fail the tests of a program that means to read in pieces.
     import logging
 
-    text = "an Iterable field skips the items that this call has read before: to get all of them, read `field[:]`"
-    logging.getLogger("chatroom").warning("warning: %s:%d: %s", path, line, text)
+    logging.getLogger("chatroom").warning("warning: %s:%d: an Iterable field %s", path, line, text)

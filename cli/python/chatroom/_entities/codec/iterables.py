@@ -108,7 +108,7 @@ def drain(part: Any, seen: dict[int, object] | None = None) -> Any:
             if (new := drain(old := getattr(part, name, None), seen)) is not old:
                 object.__setattr__(part, name, new)
     elif isinstance(part, (dict, list)):
-        for key, old in part.items() if isinstance(part, dict) else enumerate(part):
+        for key, old in part.items() if isinstance(part, dict) else enumerate(listed(part)):
             if (new := drain(old, seen)) is not old:
                 part[key] = new
     elif type(part) is tuple:

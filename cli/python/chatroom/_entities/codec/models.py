@@ -6,8 +6,8 @@ Most values of plain models need neither `ModelReader` nor `ModelWriter`, and `p
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable
-from typing import Any
+from collections.abc import Callable, Collection
+from typing import Any, Literal, get_args, get_origin
 
 from ..hints import title_of
 from ..wire import expected
@@ -34,7 +34,8 @@ class Model(Codec):
         self._pairs = self._reader.validators.code.pairs()
         writer = ModelWriter(self.name, hint, self._adapter, self._reader, bare)
         self._write = {Role.SHOWN: writer.show, Role.UNCHECKED: writer.output}.get(role, writer.write)
-        if self._reader.validators.has_validators and role not in (Role.INPUT, Role.UNCHECKED):
+        self.has_validators = self._reader.validators.has_validators
+        if self.has_validators and role not in (Role.INPUT, Role.UNCHECKED):
             for kind in self._reader.validators.code.models:
                 history.watch(kind)
 
@@ -48,6 +49,10 @@ class Model(Codec):
         """Returns the models and dataclasses within the type."""
         return self._reader.validators.classes
 
+    def tags(self) -> dict[str, Collection[Any]]:
+        hints = {name: field.annotation for name, field in getattr(self._hint, "model_fields", {}).items()}
+        return {self._layout.keys[name]: get_args(hint) for name, hint in hints.items() if get_origin(hint) is Literal}
+
     def decode(self, data: Any, unknown: Unknown) -> Any:
         value = _attempt(self._plain.read, data) if self._plain else None
         return self._decode(data, unknown) if value is None else value
@@ -55,7 +60,7 @@ class Model(Codec):
     def _decode(self, data: Any, unknown: Unknown) -> Any:
         read = self._reader.read_input if self._is_input else self._reader.read
         value = validating(read, data, is_open=unknown is not None)
-        if self._reader.validators.has_validators:
+        if self.has_validators:
             received.note_read(self._hint, history.as_validated(value))
 
         def keep_unknown(part: Any, data: Any) -> Any:

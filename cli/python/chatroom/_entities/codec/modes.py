@@ -7,12 +7,13 @@ application can therefore switch modes in either direction, and different hosts 
 from __future__ import annotations
 
 import contextlib
+import contextvars
 import functools
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from ..wire import Mismatch
-from . import marks
+from . import changes, marks
 from .base import Codec, Schema, Schemas, Unknown
 from .builder import INFERRED, INFERRED_EXACT, INFERRED_OUTPUT, INFERRED_WHOLE, Builder, Checks
 from .scalars import loads_with_digits
@@ -24,15 +25,17 @@ class Mode(NamedTuple):
     is_exact: bool = False
     # The fields that may be stored without their serializers, although validators may undo those.
     in_clear: Sequence[str] = ()
+    # Whether the decorator has the option `validate`.
+    is_chosen: bool = True
 
     @classmethod
     def of(cls, place: str, validate: object, in_clear: object) -> Mode:
         """Checks the options of an entity type or a task."""
-        if validate not in ("always", "input"):
+        if validate not in ("always", "input", None):
             raise TypeError(f"{place}: validate={validate!r}: expected 'input' or 'always'")
         if not isinstance(in_clear, (list, tuple)) or not all(isinstance(name, str) for name in in_clear):
             raise TypeError(f"{place}: in_clear={in_clear!r}: expected a list of fields, such as ['Entry.at']")
-        return cls(validate == "input", tuple(in_clear))
+        return cls(validate == "input", tuple(in_clear), validate is not None)
 
     @property
     def output(self) -> Codec:
@@ -86,6 +89,24 @@ class Modes(Generic[T]):
     def reader(self, is_exact: bool) -> T:
         return self.own if is_exact == self._mode.is_exact or not self.builder.has_classes else self._other
 
+    def advise(self, error: Mismatch, write: Callable[[T], object]) -> Mismatch:
+        """Completes the error that `write` has raised with `own`, if the other mode would accept the value."""
+        if self.builder.has_classes and "validate=" not in error.args[0]:
+            with contextlib.suppress(Mismatch, TypeError):
+                advice = contextvars.copy_context().run(self._try_other, write)
+                return Mismatch(error.args[0] + advice, error.path)
+        return error
+
+    @functools.cached_property
+    def _switched(self) -> Modes[T]:
+        return Modes(self._mode._replace(is_exact=not self._mode.is_exact), self._build, self._checks)
+
+    def _try_other(self, write: Callable[[T], object]) -> str:
+        changes.WITHHELD.set(warnings := [])
+        self._switched.mark(write(self._switched.own))
+        option = "always" if self._mode.is_exact else "input"
+        return f'; validate="{option}" accepts it' + (f", but warns that {warnings[0].text}" if warnings else "")
+
     def mark(self, data: Any) -> Any:
         """Completes what `own` has written."""
         if self.refusal:
@@ -116,7 +137,11 @@ class Either(Codec):
         return self.modes.reader(is_exact).decode(data, unknown)
 
     def encode(self, value: Any, unknown: Unknown) -> Any:
-        return self.modes.mark(self.modes.own.encode(value, unknown))
+        try:
+            data = self.modes.own.encode(value, unknown)
+        except Mismatch as error:
+            raise self.modes.advise(error, lambda codec: codec.encode(value, None)) from None
+        return self.modes.mark(data)
 
     def schema(self, schemas: Schemas) -> Schema:
         return self.modes.own.schema(schemas)

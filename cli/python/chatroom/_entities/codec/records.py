@@ -20,7 +20,7 @@ from . import changes, guesses, iterables, marks, received, trust
 from .base import Codec, Extra, Role, Schema, Schemas, Unknown
 from .containers import each, tuple_schema
 from .parts import changed_fields, difference
-from .scalars import SCALARS, are_all
+from .scalars import SCALARS, Choice, are_all
 
 _MUTABLE = frozenset([list, dict, set])
 # Fewer instances are quicker to convert one by one.
@@ -111,6 +111,9 @@ class Record(Codec):
 
     def schema(self, schemas: Schemas) -> Schema:
         return schemas.refer(self._identity, self._title, lambda: self._describe(schemas))
+
+    def tags(self) -> dict[str, Collection[Any]]:
+        return {name: codec.choices for name, codec in self.fields.codecs.items() if isinstance(codec, Choice)}
 
     def _describe(self, schemas: Schemas) -> Schema:
         return self.fields.schema(schemas)

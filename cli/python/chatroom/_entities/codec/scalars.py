@@ -172,6 +172,7 @@ class Choice(Codec):
                 raise TypeError(f"{value!r}: expected a value that is None, a bool, a number or a string")
         self.name = " or ".join(repr(data) for _, data in self._pairs)
         self._kinds = {type(data) for _, data in self._pairs}
+        self.choices = [choice for pair in self._pairs for choice in pair]
 
     def decode(self, data: Any, unknown: Unknown) -> Any:
         kind = str if type(data) is marks.Key else type(data)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import enum
 import functools
 import typing
 from collections.abc import Callable
@@ -87,7 +88,7 @@ class Union(Codec):
             try:
                 return self._only.decode(data, unknown)
             except Mismatch as error:
-                raise self._mismatch([error], data) from None
+                raise self._mismatch({self._only: error}, data) from None
         search = _SEARCH.get()
         if search is None and self._branches(data):
             return self._decode_outermost(data, unknown)
@@ -134,12 +135,12 @@ class Union(Codec):
         return not self._is_optional and type(subject) not in SCALARS
 
     def _encode(self, value: Any, unknown: Unknown) -> Any:
-        errors = []
+        errors = {}
         for member in self._members:
             try:
                 data = member.encode(value, unknown)
             except Mismatch as error:
-                errors.append(_copy(error))
+                errors[member] = _copy(error)
                 continue
             if not self._is_optional and (reader := self._choose(data, is_strict=False).member) is not member:
                 raise expected(f"a value that the union can tell from {reader.name}, as by a Literal field", value)
@@ -159,13 +160,13 @@ class Union(Codec):
             # Only their checks may tell the alternatives apart.
             with contextlib.suppress(Mismatch):
                 members = [trust.run(trust.NONE, self._choose, data, is_strict).member]
-        errors, fits = [], []
+        errors, fits = {}, []
         for member in members:
             found: Unknown = None if is_strict else {}
             try:
                 value = member.decode(data, found)
             except Mismatch as error:
-                errors.append(_copy(error))
+                errors[member] = _copy(error)
                 continue
             fit = _Fit(member, value, found)
             if not found:
@@ -177,6 +178,13 @@ class Union(Codec):
             raise self._mismatch(errors, data)
         return min(fits, key=lambda ranked: ranked[0])[1]
 
-    def _mismatch(self, errors: list[Mismatch], found: object) -> Mismatch:
-        nested = [error for error in errors if error.path]
+    def _mismatch(self, errors: dict[Codec, Mismatch], found: object) -> Mismatch:
+        """Returns the error of the only member that has got as far as a field, or of the one that a tag names."""
+        nested = [error for error in errors.values() if error.path]
+        if len(nested) > 1 and isinstance(found, dict):
+            tags = [(member.tags(), error) for member, error in errors.items()]
+            for key in (key for key, item in found.items() if isinstance(item, (str, int, enum.Enum))):
+                named = [error for tag, error in tags if found[key] in tag.get(key, ())]
+                if len(named) == 1 and sum(key in tag for tag, _ in tags) > 1:
+                    return _copy(named[0])
         return _copy(nested[0]) if len(nested) == 1 else expected(self.name, found)
