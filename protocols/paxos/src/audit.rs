@@ -48,9 +48,12 @@ impl Audit {
 
 impl<S: StateMachine, R: Rules> Paxos<S, R> {
     /// Returns the checksum of the applied log, and that of the state if `with_state` is set.
-    fn checksums(&mut self, with_state: bool) -> Checksums {
+    fn checksums(&mut self, cx: &Cx<'_>, with_state: bool) -> Checksums {
         let state = with_state.then(|| {
-            let snapshot = self.state.snapshot();
+            let snapshot = match self.release(cx) {
+                RELEASE => self.state.snapshot(),
+                _ => self.state.snapshot_without_history(),
+            };
             self.audit.schedule = Schedule {
                 size: snapshot.len(),
                 applied: self.state.bytes,
@@ -61,6 +64,14 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             slot: self.state.next,
             log: self.state.checksum,
             state,
+        }
+    }
+
+    fn release(&self, cx: &Cx<'_>) -> &'static str {
+        if self.state.machine.change_log().is_none() || cx.is_older_than([0, 1, 5]) {
+            RELEASE
+        } else {
+            RELEASE_WITHOUT_HISTORY
         }
     }
 
@@ -86,12 +97,12 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         if peers.is_empty() {
             return;
         }
-        let checksums = self.checksums(self.compares_state());
+        let checksums = self.checksums(cx, self.compares_state());
         if to.is_none() {
             self.audit.last_sent = checksums.slot;
         }
         for peer in peers {
-            let release = RELEASE;
+            let release = self.release(cx);
             self.send(cx, peer, &Message::Checksums(checksums, release));
         }
     }
@@ -117,7 +128,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         mut checksums: Checksums,
         release: &str,
     ) {
-        if release != RELEASE {
+        if release != self.release(cx) {
             checksums.state = None;
         }
         let waits = self.audit.pending.is_some_and(|(from, _)| from == peer);
@@ -140,7 +151,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         if theirs.slot < slot {
             return;
         }
-        let own = self.checksums(theirs.state.is_some());
+        let own = self.checksums(cx, theirs.state.is_some());
         let comparable = own.log.from == theirs.log.from;
         let same = own.state == theirs.state && (!comparable || own.log == theirs.log);
         if theirs.log.from < own.log.from {
@@ -217,6 +228,8 @@ fn supports_checksums(cx: &Cx<'_>, peer: u32) -> bool {
 /// increase with each change. State checksums are compared only between builds that agree on this,
 /// which includes those of a rolling upgrade that leaves the format alone.
 const RELEASE: &str = "0.1.0+1";
+/// The same for the store, of whose changes for watchers each server may keep a different number.
+const RELEASE_WITHOUT_HISTORY: &str = "0.1.5+1";
 
 fn divergence_error(from: u64, to: u64) -> String {
     format!(

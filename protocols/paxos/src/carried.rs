@@ -12,8 +12,8 @@ use crate::framing::Framing;
 use crate::reasons::Unanswered;
 use crate::requests::{OVERHEAD, Requests};
 use crate::{Cx, ErrorCode};
-use alloc::collections::BTreeMap;
 use alloc::collections::btree_map::Entry;
+use alloc::collections::{BTreeMap, VecDeque};
 use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_machine::Conn;
@@ -21,6 +21,8 @@ use chatroom_replica::state_machine::StateMachine;
 
 /// The limit for the expected replies of one client's carried reads, in bytes.
 const MAX_WEIGHT: usize = 1 << 20;
+/// A client that does not read its replies gets at most this many times the expected bytes.
+const MAX_GROWTH: usize = 4;
 /// The first release that carries reads. Recordings of earlier ones replay without that.
 pub(crate) const SINCE: [u32; 3] = [0, 1, 5];
 const OUTGROWN: &str =
@@ -34,8 +36,9 @@ pub(crate) struct Carried {
     weights: BTreeMap<Conn, usize>,
     /// The size of all queries, with their overhead.
     size: usize,
-    /// The length and the sequence number of a large pending command, whose value any read may get.
-    largest: (usize, u64),
+    /// The length and the sequence number of each pending command that is longer than all later
+    /// ones. Any read may get the value of the first.
+    largest: VecDeque<(usize, u64)>,
 }
 
 /// The reads that one write carries.
@@ -62,9 +65,15 @@ impl Carried {
 
     /// Notes the length of the command with the sequence number `number`.
     pub(crate) fn note_command(&mut self, requests: &Requests, number: u64, length: usize) {
-        if length >= self.largest.0 || !requests.waits_for(self.largest.1) {
-            self.largest = (length, number);
+        let largest = &mut self.largest;
+        largest.truncate(largest.partition_point(|(longer, _)| *longer > length));
+        while largest
+            .front()
+            .is_some_and(|(_, first)| !requests.waits_for(*first))
+        {
+            largest.pop_front();
         }
+        largest.push_back((length, number));
     }
 
     /// Returns the weight of a client's queries, unless a write cannot carry them.
@@ -75,8 +84,9 @@ impl Carried {
         mut queries: impl Iterator<Item = &'a str>,
     ) -> Option<usize> {
         let room = MAX_WEIGHT.checked_sub(self.weights.get(&client).copied().unwrap_or(0))?;
+        let largest = self.largest.front().map_or(0, |(length, _)| *length);
         queries.try_fold(0, |weight, query| {
-            let reply = machine.read_frame(query).len().max(self.largest.0);
+            let reply = machine.read_frame(query).len().max(largest);
             Some(weight + reply + OVERHEAD).filter(|weight| *weight <= room)
         })
     }
@@ -120,7 +130,7 @@ impl Carried {
             return;
         };
         // Other clients may have stored much larger values meanwhile.
-        let mut room = 4 * weight;
+        let mut room = MAX_GROWTH * weight;
         for query in queries {
             let is_outgrown =
                 cx.is_backpressured(client) && machine.read_frame(&query).len() > room;

@@ -111,11 +111,11 @@ mod tests {
         let members = Members::initial(0..1);
         for first_id in [None, Some(RANGE.start)] {
             let mut state = State::<Sessions<KeyValue>>::new(1, members.clone());
-            state.apply(ALPHA, &Value::default(), |_, _| {});
+            state.apply(ALPHA, &Value::default(), |_, _, _| {});
             for (index, proposed) in (0..).zip([first_id, Some(RANGE.end - 1), None]) {
                 let mut replies = Vec::new();
-                state.apply(ALPHA, &value(proposed, index, b"session"), |_, reply| {
-                    replies.push(reply)
+                state.apply(ALPHA, &value(proposed, index, b"session"), |_, _, reply| {
+                    replies.extend(reply);
                 });
                 let expected = format!("session {}", first_id.unwrap_or(0) + index);
                 assert_eq!(replies, [Reply::Client(expected.into())]);

@@ -228,12 +228,10 @@ impl Reads {
 }
 
 impl Read {
-    /// Returns the query if it is one of the service's that never waits for a change.
-    fn plain_query(&self) -> Option<&str> {
+    /// Returns the query if a write may carry it. The reply to a scan could grow by many writes.
+    fn as_lookup(&self, machine: &impl StateMachine) -> Option<&str> {
         match &self.query {
-            Query::Service(query) if self.watch.is_none() => {
-                Some(query.as_str()).filter(|query| !query.starts_with(crate::backup::QUERY))
-            }
+            Query::Service(query) if machine.is_lookup(query) => Some(query),
             Query::Service(_)
             | Query::Alive
             | Query::Status
@@ -367,9 +365,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         let Some(blocked) = blocked.get_mut(&client) else {
             return false;
         };
-        // Only the store is known to have no long polls besides its watches.
-        if machine.change_log().is_none()
-            || !matches!(command, Command::Service(Request::Command(_)))
+        if !matches!(command, Command::Service(Request::Command(_)))
             || !blocked.is_open
             || !blocked.due.is_empty()
             || cx.is_backpressured(client)
@@ -378,7 +374,9 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             return false;
         }
         let own = queue.iter().rev().filter(|read| read.client == client);
-        let queries = own.take(blocked.queries).map(Read::plain_query);
+        let queries = own
+            .take(blocked.queries)
+            .map(|read| read.as_lookup(machine));
         if queries.clone().flatten().count() < blocked.queries {
             return false;
         }

@@ -4,7 +4,7 @@ use crate::message::Message;
 use crate::rules::{Defect, Rules};
 use crate::{Cx, Paxos};
 use alloc::collections::BTreeMap;
-use chatroom_replica::budget::{Allowance, Budget, Figures, Shortage};
+use chatroom_replica::budget::{Allowance, Budget, Figures, Shortage, spare_history};
 use chatroom_replica::room::Room;
 use chatroom_replica::state_machine::StateMachine;
 
@@ -179,7 +179,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         self.space.of_group = of_group.filter(|allowance| *allowance < plenty);
         self.space.shortage.for_writes = review.missing;
         self.space.shortage.headroom = Some(review.allowance.headroom());
-        self.space.shortage.state = review.state;
+        self.space.shortage.state = review.state - spare_history(review.history, room.unit);
         self.space.shortage.refuses_writes =
             of_group.is_some_and(|allowance| allowance.refuses_writes(room.unit, figures.writers));
     }

@@ -164,6 +164,18 @@ impl<S: StateMachine> State<S> {
         bytes
     }
 
+    /// Returns a snapshot of what all replicas have in common.
+    pub(crate) fn snapshot_without_history(&self) -> Vec<u8> {
+        if self.machine.history_size() == 0 {
+            return self.snapshot();
+        }
+        let mut machine = self.machine.clone();
+        machine.shorten_history(0);
+        let mut bytes = self.write_head();
+        write_all(&machine, &mut bytes);
+        bytes
+    }
+
     /// Encodes the log checksum as `SLOT FROM SUM`, to be stored beside a snapshot of this state.
     /// `SUM` covers the slots from `FROM` to just before `SLOT`.
     pub(crate) fn write_checksum(&self) -> String {
@@ -244,6 +256,36 @@ mod tests {
             number,
             after,
             command: b"7 a",
+        }
+    }
+
+    #[test]
+    fn replicas_that_keep_different_histories_are_compared_as_equal() {
+        let mut state = State::<crate::KeyValue>::new(1, Members::initial(0..1));
+        for (after, line) in (0..).zip(["revision", "put a 1", "put b 2", "delete a"]) {
+            let Ok(crate::Request::Command(command)) =
+                crate::KeyValue::parse_bytes(line.as_bytes(), 100)
+            else {
+                panic!("{line} is a command");
+            };
+            let mut batch = Batch::default();
+            batch.push(&Entry {
+                server: 0,
+                epoch: 1,
+                number: after + 1,
+                after,
+                command: command.as_ref(),
+            });
+            state.apply(ALPHA, &Value::batch(&batch), |_, _, _| {});
+        }
+        for size in 0..state.machine.history_size().max(1) {
+            let mut other = state.clone();
+            other.machine.shorten_history(size);
+            assert_ne!(other.snapshot(), state.snapshot());
+            assert_eq!(
+                other.snapshot_without_history(),
+                state.snapshot_without_history()
+            );
         }
     }
 

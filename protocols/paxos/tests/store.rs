@@ -332,3 +332,22 @@ fn a_mixed_pipeline_waits_for_a_client_that_does_not_read() {
     let expected = format!("ok\n{}ok\n", format!("value {value}\nok\n").repeat(200));
     assert!(replies == expected, "{} bytes of replies", replies.len());
 }
+
+#[test]
+fn scans_between_writes_are_all_answered() {
+    let mut server = Server::single(Disk::default());
+    let client = server.client();
+    let value = "v".repeat(1_000);
+    let requests: String = (0..100)
+        .map(|key| format!("put p/{key} {value}\nscan p/\n"))
+        .collect();
+    server.solo.send(client, &requests);
+    let mut replies = String::new();
+    for _ in 0..200 {
+        server.settle();
+        replies += &server.solo.read(client);
+        server.wait(1);
+    }
+    assert_eq!(replies.lines().count(), 200);
+    assert!(!replies.contains("error"));
+}

@@ -145,6 +145,12 @@ const fn with_copy(state: u64) -> u64 {
     state.saturating_mul(2).saturating_add(state / 4)
 }
 
+/// Returns how many bytes of a `history` would give way to new data, and so count as headroom.
+#[must_use]
+pub const fn spare_history(history: u64, unit: u64) -> u64 {
+    history.saturating_sub(MIN_HISTORY * unit)
+}
+
 /// The capacities that a state needs, in ascending order.
 #[derive(Clone, Copy, Debug)]
 struct Thresholds {
@@ -300,6 +306,7 @@ impl Budget {
         }
         let forgotten = self.excess_history(room, &figures);
         figures.state -= forgotten;
+        figures.history -= forgotten;
         if figures.left.is_none() && (figures.is_due || !self.is_freeing()) {
             self.before = (figures.logged, figures.state);
         }
@@ -311,7 +318,7 @@ impl Budget {
         }
         let (allowance, missing) = self.allowance(room, free, &figures);
         Review {
-            history: figures.history - forgotten,
+            history: figures.history,
             state: figures.state,
             compacts,
             allowance,
@@ -342,7 +349,7 @@ impl Budget {
         let lack = Thresholds::of(room, state)
             .growth
             .saturating_sub(self.capacity);
-        let spare = figures.history.saturating_sub(MIN_HISTORY * room.unit);
+        let spare = spare_history(figures.history, room.unit);
         Allowance::Growth(lack).headroom().min(spare)
     }
 
@@ -421,12 +428,13 @@ impl Budget {
             room.missing_to_compact(figures.state)
         };
         let needed = Thresholds::of(room, figures.state);
+        let yielding = with_copy(spare_history(figures.history, room.unit));
         let allowance = match self.capacity.checked_sub(needed.growth) {
             _ if free < room.unit / 2 && !is_compacting => Allowance::Nothing,
             _ if to_compact > 0 || self.capacity < needed.overwrites => Allowance::Deletes,
             // What a roomy disk reports is the same as in earlier releases, whose recordings replay.
             Some(spare) if spare >= free - free / 16 => Allowance::Growth(free),
-            Some(spare) => Allowance::Growth(spare),
+            Some(spare) => Allowance::Growth(spare + yielding),
             None if self.capacity >= needed.reserve => Allowance::Reserve,
             None => Allowance::Overwrites,
         };

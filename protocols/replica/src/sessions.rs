@@ -234,6 +234,10 @@ impl<S: StateMachine> StateMachine for Sessions<S> {
         self.service.usage()
     }
 
+    fn is_lookup(&self, query: &str) -> bool {
+        self.service.is_lookup(query)
+    }
+
     fn history_size(&self) -> usize {
         self.service.history_size()
     }

@@ -177,6 +177,13 @@ pub trait StateMachine: Clone + fmt::Debug + Default + Hash {
         WriteSize::default()
     }
 
+    /// Returns whether a query never waits, and its reply has at most the value of one command.
+    #[doc(hidden)]
+    fn is_lookup(&self, query: &str) -> bool {
+        let _ = query;
+        false
+    }
+
     /// Returns how many bytes of past changes the service keeps for watches. Snapshots include them.
     #[doc(hidden)]
     fn history_size(&self) -> usize {

@@ -366,6 +366,10 @@ impl StateMachine for KeyValue {
         })
     }
 
+    fn is_lookup(&self, query: &str) -> bool {
+        Query::parse_lookup(query.as_bytes()).is_some()
+    }
+
     fn history_size(&self) -> usize {
         self.history.size
     }

@@ -16,7 +16,7 @@ pub struct Shortage {
     pub for_maintenance: u64,
     /// By how many bytes its state may still grow, unless the free space is unknown.
     pub headroom: Option<u64>,
-    /// The size of that state in bytes.
+    /// The size of that state in bytes, without the history that would give way.
     pub state: u64,
 }
 

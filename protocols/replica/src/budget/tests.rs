@@ -128,10 +128,13 @@ proptest! {
             server.history += value;
         }
         prop_assert!(server.write(value, 0) && server.history >= UNIT);
+        let headroom = server.review().allowance.headroom();
+        let admitted = (0..).take_while(|_| server.write(value, 0)).count() as u64 * value;
+        prop_assert!(admitted.abs_diff(headroom) <= 2 * UNIT + headroom / 4, "{admitted} of {headroom}");
     }
 
     #[test]
-    fn thresholds_ascend(state in 0..1_u64 << 40, scale in 0..40, unit in 1..=UNIT) {
+    fn thresholds_ascend(state in 0..1_u64 << 40, scale in 0..40_u32, unit in 1..=UNIT) {
         let needed = Thresholds::of(Room { free: None, unit }, state >> scale);
         let all = [2 * (state >> scale), needed.compaction, needed.overwrites, needed.reserve, needed.growth];
         prop_assert!(all.is_sorted(), "{all:?}");

@@ -13,7 +13,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_consensus::Credit;
 use chatroom_machine::{Duration, Instant};
-use chatroom_replica::budget::{Allowance, Budget, Figures, Review, Shortage};
+use chatroom_replica::budget::{Allowance, Budget, Figures, Review, Shortage, spare_history};
 use chatroom_replica::room::Room;
 
 /// How many [units](Room::unit) an import leaves for the growth that calls cause.
@@ -108,8 +108,8 @@ impl Groups {
         room.free.is_none_or(|free| free / 64 > most)
     }
 
-    /// Returns the groups whose history may give way to the disk. Replicas compare the states of
-    /// other types than ours.
+    /// Returns each group whose history may give way to the disk, and its size. A store of a user's
+    /// own type keeps its history, because the replicas of such types compare their states.
     fn watched_groups(&self) -> impl Iterator<Item = (usize, u64)> {
         let sizes = self.owners.values().filter_map(|&group| {
             Some((
@@ -132,7 +132,7 @@ impl Groups {
         let voters = |group: &usize| self.directory.group(*group).voters.len();
         Figures {
             state: self.stored_size(),
-            history: self.watched_groups().map(|(_, size)| size).sum(),
+            history: self.history_size(),
             undecided: replicas.clone().map(Replica::undecided_size).sum(),
             left: journal.is_compacting().then(left),
             is_due: !journal.oldest().is_empty(),
@@ -176,7 +176,9 @@ impl Groups {
             self.space.allowance = room.free.map_or(Allowance::UNLIMITED, Allowance::Growth);
             self.space.missing = 0;
         } else if estimate.is_none() {
-            self.shorten_histories(figures.history, review.history);
+            if review.history < figures.history {
+                self.shorten_histories(review.history);
+            }
             self.ration(cx, room, journal, &review);
             crowded = self.crowded_below(room, journal, &review, figures.undecided);
         }
@@ -184,14 +186,15 @@ impl Groups {
         crowded
     }
 
-    /// Shortens each history in proportion, from `before` bytes in total to `after`.
-    fn shorten_histories(&mut self, before: u64, after: u64) {
-        if after < before {
-            for (group, size) in self.watched_groups().collect::<Vec<_>>() {
-                let kept = u128::from(size) * u128::from(after) / u128::from(before);
-                if let Some(replica) = &mut self.replicas[group] {
-                    replica.state.shorten_history(kept as usize);
-                }
+    /// Shortens the longest histories, until all have at most `total` bytes together.
+    fn shorten_histories(&mut self, mut total: u64) {
+        let mut groups: Vec<_> = self.watched_groups().collect();
+        groups.sort_by_key(|(_, size)| *size);
+        for (done, &(group, _)) in groups.iter().enumerate() {
+            if let Some(replica) = &mut self.replicas[group] {
+                let share = total / (groups.len() - done) as u64;
+                replica.state.shorten_history(share as usize);
+                total -= replica.state.history_size() as u64;
             }
         }
     }
@@ -317,8 +320,12 @@ impl Groups {
             headroom: Some(self.space.allowance)
                 .filter(|allowance| *allowance != Allowance::UNLIMITED)
                 .map(Allowance::headroom),
-            state: self.stored_size(),
+            state: self.stored_size() - spare_history(self.history_size(), unit),
         }
+    }
+
+    fn history_size(&self) -> u64 {
+        self.watched_groups().map(|(_, size)| size).sum()
     }
 
     /// Returns about how many bytes the checkpoints of all local replicas would have.
@@ -386,8 +393,9 @@ impl Groups {
         ))
     }
 
-    /// Checks that the disks have room for the replicas and buckets that the table `next` would move. Buckets pass
-    /// through the log of their new shard, and no move can pause without holding up calls.
+    /// Checks that the disks have room for the replicas and buckets that the table `next` would
+    /// move. Buckets pass through the log of their new shard, and no move can pause without holding
+    /// up calls.
     pub(in crate::server) fn check_room_for_moves(
         &self,
         peers: &Peers,
