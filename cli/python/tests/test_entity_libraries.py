@@ -160,7 +160,9 @@ class Iterables(Stored):
         self.assertEqual(list(kind(part=items).part), [1, 2])
 
     def test_a_partly_read_field_warns_when_it_is_stored_or_read_again(self):
-        for seed, validate, is_stored in itertools.product(range(12), MODES, (True, False)):
+        # The exact mode has always read a stored field as a plain list.
+        ways = [("always", True), ("always", False), ("input", False)]
+        for seed, (validate, is_stored) in itertools.product(range(12), ways):
             hint, data, find = nested(Iterable[int], [1, 2, 3], seed)
             self.start(hint, validate)
             value = self.seen["value"] = hint(**data)

@@ -236,7 +236,7 @@ fn queries_of_a_connection_share_a_request_to_the_leader() {
 #[test]
 fn commands_that_wait_are_not_refused_while_the_group_decides() {
     let (mut store, link, client) = follower();
-    store.send(client, "get a\nput a 1\n");
+    store.send(client, "scan a\nput a 1\n");
     let request = answer(&store.read(link));
     let pass = |store: &mut Server<KeyValue>, millis: u64| {
         for _ in 0..millis / 100 {
@@ -248,6 +248,6 @@ fn commands_that_wait_are_not_refused_while_the_group_decides() {
     assert_eq!(pass(&mut store, 1_500), 0);
     store.send(link, &request);
     // While there is a leader, slow disks may be the reason.
-    assert_eq!(pass(&mut store, 31_900), 1, "the value");
+    assert_eq!(pass(&mut store, 31_900), 1, "the page");
     assert_eq!(pass(&mut store, 100), 1, "there is no quorum");
 }

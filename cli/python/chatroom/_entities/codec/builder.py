@@ -200,6 +200,9 @@ class Builder:
         records = [codec.kind for codec in self._known.values() if isinstance(codec, Dataclass) and codec.validates]
         return [*records, *(kind for model in self._models if model.has_validators for kind in model.classes()[:1])]
 
+    def runs_user_code(self) -> bool:
+        return bool(self.has_converters or self.validated()) or any(model.has_serializers for model in self._models)
+
     def field(self, hint: Any, place: str, default: object = None) -> Codec:
         """Returns the codec of a field or a parameter, or raises a `TypeError` that names its place."""
         outer, self._place = self._place, place

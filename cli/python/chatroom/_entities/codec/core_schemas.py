@@ -100,7 +100,7 @@ def model_of(node: Node) -> Any:
     return None
 
 
-def _serializes(node: Node) -> bool:
+def serializes(node: Node) -> bool:
     return bool(own_function(node.get("serialization", {})))
 
 
@@ -142,7 +142,7 @@ class UserCode:
             if node["type"] == "function-wrap" and self.models.get(model_of(node), NO_HOOKS).serialized:
                 self.parsers.add(id(node))
         outside = [node for node in self._own_nodes(schema) if not model_of(node)]
-        if any(map(_serializes, outside)):
+        if any(map(serializes, outside)):
             self.parsers.update(map(id, outside))
 
     def pairs(self) -> list[str]:
@@ -168,7 +168,7 @@ class UserCode:
             own = [node for node in nodes if not model_of(node)]
             if any(map(own_function, own)) or any(node.get("post_init") for node in own):
                 hooks.validated.add(name)
-            if hooks.serializes or any(map(_serializes, nodes)):
+            if hooks.serializes or any(map(serializes, nodes)):
                 hooks.serialized.add(name)
                 self.places.update(dict.fromkeys(map(id, own), (kind, name)))
                 self.parsers.update(map(id, (*own, *around)))

@@ -35,6 +35,7 @@ class Model(Codec):
         writer = ModelWriter(self.name, hint, self._adapter, self._reader, bare)
         self._write = {Role.SHOWN: writer.show, Role.UNCHECKED: writer.output}.get(role, writer.write)
         self.has_validators = self._reader.validators.has_validators
+        self.has_serializers = self._reader.validators.has_serializers
         if self.has_validators and role not in (Role.INPUT, Role.UNCHECKED):
             for kind in self._reader.validators.code.models:
                 history.watch(kind)

@@ -102,6 +102,9 @@ class Modes(Generic[T]):
         return Modes(self._mode._replace(is_exact=not self._mode.is_exact), self._build, self._checks)
 
     def _try_other(self, write: Callable[[T], object]) -> str:
+        if self._mode.is_exact and self._switched.builder.runs_user_code():
+            # The exact mode promises to run none of it.
+            return ""
         changes.WITHHELD.set(warnings := [])
         self._switched.mark(write(self._switched.own))
         option = "always" if self._mode.is_exact else "input"

@@ -27,6 +27,7 @@ from .core_schemas import (
     nodes_of,
     own_function,
     rebuilding,
+    serializes,
     validates,
 )
 from .iterables import has_iterables, making_items
@@ -121,7 +122,7 @@ class Validators:
         self.code = UserCode(schema)
         self.classes = classes_of(schema)
         self.has_validators = any(map(validates, nodes))
-        self.has_serializers = any(own_function(node.get("serialization", {})) for node in nodes)
+        self.has_serializers = any(map(serializes, nodes))
         is_renamed = any(node.get(word) for node in nodes for word in _SERIALIZING)
         self.has_decimals = any(map(is_decimal, nodes))
         self.reads_clock = any("now_op" in node for node in nodes)
