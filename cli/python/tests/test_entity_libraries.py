@@ -431,6 +431,14 @@ class Advice(Stored):
                 with self.subTest(value):
                     self.assertNotIn("model_dump", self.refusal(type(value), "input", value))
 
+    def test_a_refusal_uses_up_no_iterator_and_masks_no_key(self):
+        kind, numbers = model(Any), iter(range(3))
+        self.assertNotIn("accepts it", self.refusal(kind, "input", kind(part=numbers)))
+        self.assertEqual(list(numbers), [0, 1, 2])
+        kind = model(dict[pydantic.SecretStr, int])
+        for validate in MODES:
+            self.assertRegex(self.refusal(kind, validate, kind(part={"t": 1})), "expected no secret.* hold that$")
+
     def test_a_tag_chooses_the_member_whose_error_is_shown(self):
         for make, validate in itertools.product((TypedDict, self.model_with), MODES):
             members = [make(role, {"text": str, "role": Literal[role]}) for role in "abc"]

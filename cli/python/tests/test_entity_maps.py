@@ -88,6 +88,7 @@ class Maps(unittest.TestCase):
             (lambda numbers: [list(numbers.values(reverse=True, limit=3)) for _ in range(2)], [3]),
             (lambda numbers: [next(reversed(numbers)), len(numbers)], [32]),
             (lambda numbers: sum(numbers[key] for key in numbers), [32, 64, 128, 256, 512, *[1000] * 5]),
+            (lambda numbers: [numbers.pop(*numbers.keys(start=f"0{n}", limit=1)) for n in range(4)], [1] * 4),
             (lambda numbers: numbers.clear() or list(numbers), []),
         ]:
             with mock.patch.object(self.stored, "read", wraps=self.stored.read) as read:
@@ -96,12 +97,13 @@ class Maps(unittest.TestCase):
 
     def test_a_loop_skips_the_keys_that_are_added_meanwhile(self):
         def extend(book, ctx):
-            book.numbers["000a"] = 0
-            return [book.numbers.update({key + "x": 0, "099": 0}) or key for key in book.numbers]
+            numbers = book.numbers
+            numbers["000a"] = numbers["z"] = 0
+            return [numbers.update({key + "x": 0, "099": 0, "z": numbers.pop("z")}) or key for key in numbers]
 
         keys = [f"{n:03}" for n in range(100)]
         self.act(lambda book, ctx: book.numbers.update(dict.fromkeys(keys, 1)))
-        self.assertEqual(self.act(extend), sorted([*keys, "000a"]))
+        self.assertEqual(self.act(extend), sorted([*keys, "000a", "z"]))
 
     def test_alternating_changes_and_range_reads_take_linear_work(self):
         def work(step, count):

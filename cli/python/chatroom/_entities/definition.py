@@ -475,7 +475,8 @@ class EntityType:
         try:
             data = self.fields.encode(instance, unknown)
         except Mismatch as error:
-            raise self._modes.advise(error, lambda fields: fields.encode(instance, None)).within(self.name) from None
+            advised = self._modes.advise(error, vars(instance), lambda fields: fields.encode(instance, None))
+            raise advised.within(self.name) from None
         if self.version > 1:
             data[_VERSION] = self.version
         return marks.dumps(self._modes.mark(data), f"the state of {self.name}")

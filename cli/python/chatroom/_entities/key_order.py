@@ -28,6 +28,8 @@ class KeyOrder:
         self._keys: list[str] = []
         # The start and the stop of each range whose stored keys have all been fetched.
         self._edges: list[str] = []
+        # The size of the page that has ended at an edge. The next one there is twice as large, even in another loop.
+        self._sizes: dict[str, int] = {}
 
     def add(self, key: str) -> None:
         with _LOCK:
@@ -44,7 +46,7 @@ class KeyOrder:
             self._keys, self._edges = [], ["", END]
 
     def walk(self, start: str, stop: str, reverse: bool, size: int, fetch: Fetch) -> Iterator[str]:
-        """Yields the keys that exist when it gets to them. The first page has `size` keys, and each next one double."""
+        """Yields the keys that exist when it gets to them. A page has at least `size` keys."""
         while start < stop:
             key = None
             with _LOCK:
@@ -56,10 +58,8 @@ class KeyOrder:
                         key = self._keys[at]
                         low, high = key, key + NEXT
             if not is_fetched:
-                # A call that takes one key at a time from a queue gets ever larger pages too.
-                size = min(max(size, len(self._removed)), MAX_PAGE)
-                self._learn(start, stop, reverse, *fetch(start, stop, reverse, size))
-                size *= 2
+                limit = min(max(size, 2 * self._sizes.get(stop if reverse else start, 0)), MAX_PAGE)
+                self._learn(start, stop, reverse, *fetch(start, stop, reverse, limit))
                 continue
             start, stop = (start, low) if reverse else (high, stop)
             if key is not None:
@@ -69,6 +69,7 @@ class KeyOrder:
         if len(page) < count:
             start, stop = (page[-1], stop) if reverse else (start, page[-1] + NEXT)
         with _LOCK:
+            self._sizes[start if reverse else stop] = len(page)
             within = slice(bisect_left(self._keys, start), bisect_left(self._keys, stop))
             kept = [key for key in page if key not in self._removed]
             self._keys[within] = sorted(dict.fromkeys(kept + self._keys[within]))

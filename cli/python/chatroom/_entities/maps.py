@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import re
+from bisect import bisect_right
 from collections.abc import Callable, ItemsView, Iterator, KeysView, Mapping, MutableMapping, ValuesView
 from typing import Any, NoReturn, Protocol, TypeVar, overload
 
@@ -140,9 +141,9 @@ class Map(MutableMapping[str, V]):
         self._assigned: dict[str, V] = {}
         self._removed: dict[str, None] = {}
         self._order = KeyOrder(self._removed)
-        # Numbers the keys in the order in which they became assigned, so that a loop can skip the later ones.
-        self._additions: dict[str, int] = {}
-        self._addition_count = 0
+        # When each key has entered and left `_assigned`, so that a loop can tell whether it was there at its start.
+        self._moves: dict[str, list[int]] = {}
+        self._clock = 0
         # The keys that may need an effect, each with its JSON if the value can't change in place.
         self._touched: dict[str, str | None] = {}
         self._is_cleared = False
@@ -177,7 +178,7 @@ class Map(MutableMapping[str, V]):
         self._before_change(key)
         if key not in self._assigned:
             self._order.add(key)
-            self._additions[key] = self._addition_count = self._addition_count + 1
+            self._note_move(key)
         self._assigned[key] = value
         self._touched[key] = text if type(value) in _IMMUTABLE else None
 
@@ -186,7 +187,9 @@ class Map(MutableMapping[str, V]):
         if key not in self:
             raise KeyError(key)
         self._before_change(key)
-        self._assigned.pop(key, None)
+        if key in self._assigned:
+            del self._assigned[key]
+            self._note_move(key)
         self._removed[key] = self._touched[key] = None
         self._order.discard(key)
 
@@ -216,6 +219,8 @@ class Map(MutableMapping[str, V]):
         self._is_cleared = True
         self._length = self._count = 0
         self._order.clear()
+        for key in self._assigned:
+            self._note_move(key)
         for table in (self._read, self._assigned, self._removed, self._touched, self._uncounted):
             table.clear()
 
@@ -267,9 +272,17 @@ class Map(MutableMapping[str, V]):
 
     def _keys(self, start: str, stop: str, reverse: bool, limit: int | None) -> Iterator[str]:
         """Skips the keys that are removed meanwhile, and those that are added."""
-        before = self._addition_count
-        keys = self._order.walk(start, stop, reverse, limit or _FIRST_PAGE, self._page)
-        return (key for key in keys if self._additions.get(key, 0) <= before or self._stored.get(key) is not None)
+        began = self._clock
+
+        def has_existed(key: str) -> bool:
+            is_stored = not self._is_cleared and self._stored.get(key) is not None
+            return is_stored or bisect_right(self._moves.get(key, ()), began) % 2 == 1
+
+        return filter(has_existed, self._order.walk(start, stop, reverse, limit or _FIRST_PAGE, self._page))
+
+    def _note_move(self, key: str) -> None:
+        self._clock += 1
+        self._moves.setdefault(key, []).append(self._clock)
 
     def _page(self, start: str, stop: str, reverse: bool, size: int) -> tuple[int, list[str]]:
         """Returns how many stored keys a range has, and the first of them."""

@@ -151,7 +151,9 @@ class Signature:
         try:
             data = contextvars.copy_context().run(self._encode, writer, args, kwargs)
         except Mismatch as error:
-            raise (error if is_client else modes.advise(error, lambda other: self._encode(other, args, kwargs))) from None
+            if is_client:
+                raise
+            raise modes.advise(error, [args, kwargs], lambda other: self._encode(other, args, kwargs)) from None
         try:
             return marks.dumps(modes.mark(data), self.place, limit)
         except Mismatch as error:

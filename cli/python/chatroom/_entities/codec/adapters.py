@@ -87,7 +87,13 @@ def _readable(verbatim: Callable[[Any], Collection[str]], part: Any, data: Any) 
                 data = marks.with_mark(mark, data, [layout.keys[name] for name in names])
     elif type(data) is list and isinstance(part, (set, frozenset)):
         return in_order(data)
-    elif data == _MASK and hasattr(part, "get_secret_value"):
+    elif _is_masked(part, data):
         problem = "expected no secret, which pydantic would replace with asterisks"
         raise Mismatch(f"{problem}: store its `get_secret_value()`, if disks and backups may hold that")
     return data
+
+
+def _is_masked(part: Any, data: Any) -> bool:
+    if isinstance(part, dict) and type(data) is dict:
+        return _MASK in data and any(_is_masked(key, _MASK) for key in part)
+    return data == _MASK and hasattr(part, "get_secret_value")

@@ -18,7 +18,7 @@ from .adapters import adapter_for, is_converter, is_pydantic_type
 from .base import Codec, Role, Schema, Schemas, Unknown
 from .constraints import Constrained, Passed, has_constraints, is_parser
 from .containers import Array, Dict, Tuple
-from .core_schemas import UserCode, complete, model_of, nodes_of, own_function
+from .core_schemas import UserCode, complete, model_of, nodes_of, own_function, serializes, validates
 from .exact import Atom, ExactModel
 from .iterables import use_lists_in
 from .models import Model
@@ -198,10 +198,14 @@ class Builder:
     def validated(self) -> list[type]:
         """Returns the classes so far whose validators run at each read."""
         records = [codec.kind for codec in self._known.values() if isinstance(codec, Dataclass) and codec.validates]
-        return [*records, *(kind for model in self._models if model.has_validators for kind in model.classes()[:1])]
+        return [*records, *(kind for model in self._models for kind in model.validated())]
 
-    def runs_user_code(self) -> bool:
-        return bool(self.has_converters or self.validated()) or any(model.has_serializers for model in self._models)
+    def has_hooks(self) -> bool:
+        """Returns whether a class that the exact mode has met so far has a validator or a serializer."""
+        kinds = [codec.kind for codec in self._known.values() if isinstance(codec, Record)]
+        schemas = filter(None, (getattr(kind, "__pydantic_core_schema__", None) for kind in kinds))
+        nodes = (node for schema in schemas for node in nodes_of(schema))
+        return any(hasattr(kind, "__post_init__") for kind in kinds) or any(validates(n) or serializes(n) for n in nodes)
 
     def field(self, hint: Any, place: str, default: object = None) -> Codec:
         """Returns the codec of a field or a parameter, or raises a `TypeError` that names its place."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import Annotated, Any
 
 from ..wire import Mismatch
@@ -75,6 +75,9 @@ class Constrained(Codec):
         self.decode(data, {})
         return data
 
+    def tags(self) -> dict[str, Collection[Any]]:
+        return self._plain.tags()
+
     def schema(self, schemas: Schemas) -> Schema:
         # Each keyword applies only to its own type, so those of all alternatives can stand side by side.
         theirs = schema_of(self._adapter)
@@ -140,6 +143,9 @@ class Passed(Codec):
         with contextlib.suppress(Mismatch):
             return bool(difference(once, validate(once))) or guesses.divides(value, once, validate)
         return True
+
+    def tags(self) -> dict[str, Collection[Any]]:
+        return self._plain.tags()
 
     def schema(self, schemas: Schemas) -> Schema:
         return self._plain.schema(schemas)

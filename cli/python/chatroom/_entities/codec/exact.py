@@ -14,8 +14,7 @@ from .adapters import checking, dump, schema_of
 from .base import Codec, Schema, Schemas, Unknown
 from .changes import is_retyped, loss
 from .core_schemas import nodes_of, serializes
-from .iterables import drain
-from .parts import difference, layout_of, origin_of
+from .parts import difference, layout_of, may_probe, origin_of
 from .records import Row, default_of
 
 _set = object.__setattr__
@@ -201,9 +200,10 @@ def _with_way_out(error: Mismatch, model: Any) -> Mismatch:
     """Advises a dump only if that loses nothing but types. It masks secrets, and omits the fields of a subclass."""
     problem = error.args[0].removesuffix(_WAY_OUT)
     # Such an error is about an attribute that is no field, which no dump has. A serializer may hide anything.
-    if 'validate="always"' not in problem and not any(map(serializes, nodes_of(model.__pydantic_core_schema__))):
+    is_dumped = 'validate="always"' not in problem and not any(map(serializes, nodes_of(model.__pydantic_core_schema__)))
+    if is_dumped and may_probe(model):
         with contextlib.suppress(Mismatch), checking("a dump"):
-            data = dump(model.__pydantic_serializer__, drain(model))
+            data = dump(model.__pydantic_serializer__, model)
             problem += _WAY_OUT if is_retyped(model, data) else ""
     return Mismatch(problem, error.path)
 

@@ -34,9 +34,7 @@ class Model(Codec):
         self._pairs = self._reader.validators.code.pairs()
         writer = ModelWriter(self.name, hint, self._adapter, self._reader, bare)
         self._write = {Role.SHOWN: writer.show, Role.UNCHECKED: writer.output}.get(role, writer.write)
-        self.has_validators = self._reader.validators.has_validators
-        self.has_serializers = self._reader.validators.has_serializers
-        if self.has_validators and role not in (Role.INPUT, Role.UNCHECKED):
+        if self._reader.validators.has_validators and role not in (Role.INPUT, Role.UNCHECKED):
             for kind in self._reader.validators.code.models:
                 history.watch(kind)
 
@@ -50,6 +48,10 @@ class Model(Codec):
         """Returns the models and dataclasses within the type."""
         return self._reader.validators.classes
 
+    def validated(self) -> list[type]:
+        """Returns the models within the type that have validators."""
+        return [kind for kind, hooks in self._reader.validators.code.models.items() if hooks.validates or hooks.validated]
+
     def tags(self) -> dict[str, Collection[Any]]:
         hints = {name: field.annotation for name, field in getattr(self._hint, "model_fields", {}).items()}
         return {self._layout.keys[name]: get_args(hint) for name, hint in hints.items() if get_origin(hint) is Literal}
@@ -61,7 +63,7 @@ class Model(Codec):
     def _decode(self, data: Any, unknown: Unknown) -> Any:
         read = self._reader.read_input if self._is_input else self._reader.read
         value = validating(read, data, is_open=unknown is not None)
-        if self.has_validators:
+        if self._reader.validators.has_validators:
             received.note_read(self._hint, history.as_validated(value))
 
         def keep_unknown(part: Any, data: Any) -> Any:

@@ -12,10 +12,12 @@ import functools
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Generic, NamedTuple, TypeVar
 
+from ..warning import NamedWarning
 from ..wire import Mismatch
 from . import changes, marks
 from .base import Codec, Schema, Schemas, Unknown
 from .builder import INFERRED, INFERRED_EXACT, INFERRED_OUTPUT, INFERRED_WHOLE, Builder, Checks
+from .parts import may_probe
 from .scalars import loads_with_digits
 
 T = TypeVar("T")
@@ -89,9 +91,9 @@ class Modes(Generic[T]):
     def reader(self, is_exact: bool) -> T:
         return self.own if is_exact == self._mode.is_exact or not self.builder.has_classes else self._other
 
-    def advise(self, error: Mismatch, write: Callable[[T], object]) -> Mismatch:
+    def advise(self, error: Mismatch, value: object, write: Callable[[T], object]) -> Mismatch:
         """Completes the error that `write` has raised with `own`, if the other mode would accept the value."""
-        if self.builder.has_classes and "validate=" not in error.args[0]:
+        if self.builder.has_classes and "validate=" not in error.args[0] and may_probe(value):
             with contextlib.suppress(Mismatch, TypeError):
                 advice = contextvars.copy_context().run(self._try_other, write)
                 return Mismatch(error.args[0] + advice, error.path)
@@ -102,10 +104,11 @@ class Modes(Generic[T]):
         return Modes(self._mode._replace(is_exact=not self._mode.is_exact), self._build, self._checks)
 
     def _try_other(self, write: Callable[[T], object]) -> str:
-        if self._mode.is_exact and self._switched.builder.runs_user_code():
-            # The exact mode promises to run none of it.
+        if self._mode.is_exact and (self.builder.has_hooks() or self._switched.builder.has_converters):
+            # The exact mode promises to run no validators and no serializers.
             return ""
-        changes.WITHHELD.set(warnings := [])
+        warnings: list[NamedWarning] = []
+        changes.WITHHELD.set(warnings)
         self._switched.mark(write(self._switched.own))
         option = "always" if self._mode.is_exact else "input"
         return f'; validate="{option}" accepts it' + (f", but warns that {warnings[0].text}" if warnings else "")
@@ -143,7 +146,7 @@ class Either(Codec):
         try:
             data = self.modes.own.encode(value, unknown)
         except Mismatch as error:
-            raise self.modes.advise(error, lambda codec: codec.encode(value, None)) from None
+            raise self.modes.advise(error, value, lambda codec: codec.encode(value, None)) from None
         return self.modes.mark(data)
 
     def schema(self, schemas: Schemas) -> Schema:

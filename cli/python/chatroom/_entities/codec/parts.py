@@ -13,6 +13,8 @@ from .items import Items
 from .scalars import SCALARS
 
 _SEQUENCES = (list, tuple, collections.deque)
+# The most parts of a value that is written on trial. Each counts once for every level above it.
+_MAX_PROBE = 20_000
 COLLECTIONS = (*_SEQUENCES, set, frozenset)
 
 
@@ -96,6 +98,20 @@ def rewrite(
         return visit(part, data)
 
     return walk(value, data)
+
+
+def may_probe(value: Any) -> bool:
+    """Returns whether a value can be written on trial, to word an error: quickly, and without using up an iterator."""
+    pending, work = [(value, 1)], 0
+    for part, depth in pending:
+        work += depth
+        if work > _MAX_PROBE or (isinstance(part, Iterator) and not isinstance(part, list)):
+            return False
+        if layout := layout_of(type(part)):
+            part = [*(getattr(part, name, None) for name in layout.keys), getattr(part, "__pydantic_extra__", None)]
+        if isinstance(part, (dict, *COLLECTIONS)):
+            pending += ((item, depth + 1) for item in (part.values() if isinstance(part, dict) else part))
+    return True
 
 
 class Difference(NamedTuple):
