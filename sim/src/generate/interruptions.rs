@@ -10,10 +10,17 @@
 use super::aim::Cue;
 use super::exchanges::{Exchange, Rounds};
 use super::majority::Majority;
+use super::traffic::MAX_BURST;
 use super::{MS, WARM_UP};
 use crate::names::Host;
 use crate::plan::{Change, CrashMode, DiskFault};
 use crate::random::Choice;
+
+/// How many rounds leave a backlog. More would use up the requests of the steady clients.
+const BACKLOGS: u64 = 16;
+/// After this many rounds, each lasts until its deadline. An exchange may itself cause the awaited
+/// message, such as a greeting, and rounds would then follow each other at the network's speed.
+const QUICK_ROUNDS: u64 = 100;
 
 /// Times are in microseconds.
 pub(super) struct Interruptions {
@@ -28,7 +35,9 @@ pub(super) struct Interruptions {
     bounces: bool,
     /// The preferred kind among those that the run has shown so far.
     awaited: Option<u64>,
-    /// When the previous exchange is over.
+    /// How many rounds have ended.
+    rounds: u64,
+    /// The earliest time at which a cue ends the round.
     begin: u64,
     /// When the exchange happens even without a cue.
     deadline: u64,
@@ -44,6 +53,7 @@ impl Interruptions {
             scale,
             preference: choice.on("preference"),
             awaited: None,
+            rounds: 0,
             begin,
             deadline: begin + 300 * MS * scale,
         }
@@ -53,8 +63,9 @@ impl Interruptions {
         // From before its message arrives until several round trips later.
         let longest = (self.flight << choice.on("timing").below(5)) / 2;
         let at = now + 1 + choice.on("delay").between(longest / 2, longest);
+        let backlog = choice.on("burst").between(MAX_BURST / 2, MAX_BURST);
         Exchange {
-            burst: Some((leaver, at, choice.on("burst").between(24, 64))),
+            burst: (self.rounds < BACKLOGS).then_some((leaver, at, backlog)),
             ..self.exchange(leaver, at, choice)
         }
     }
@@ -78,6 +89,10 @@ impl Interruptions {
         let patience = choice.on("patience").between(300 * MS, 600 * MS);
         self.begin = at + 1;
         self.deadline = self.begin + self.scale * (patience + self.majority.delay(choice));
+        self.rounds += 1;
+        if self.rounds >= QUICK_ROUNDS {
+            self.begin = self.deadline;
+        }
         let changes = self.majority.exchange(leaver, choice).into_iter();
         Exchange {
             changes: changes.map(|change| (at, change)).collect(),

@@ -12,10 +12,12 @@ const WINDOW: usize = 2;
 /// How long a client with a full window waits before it sends another request, in microseconds. The
 /// time doubles with each of the next three.
 const PATIENCE: u64 = 200 * MS;
+/// The most requests in a burst. A slow protocol must work them off before its liveness deadline.
+pub(super) const MAX_BURST: u64 = 32;
 
 /// Draws how many requests a client sends at once to a server that is about to fail.
 pub(super) fn burst_size(choice: Choice) -> u64 {
-    choice.on("burst").between(2, 32)
+    choice.on("burst").between(2, MAX_BURST)
 }
 
 pub(super) struct Traffic<'a> {

@@ -128,6 +128,62 @@ fn faults_last_about_as_long_as_the_recovery_time() {
 }
 
 #[test]
+fn faults_and_backlogs_stay_bounded_if_each_fault_causes_a_message() {
+    struct Greeter;
+
+    impl Protocol for Greeter {
+        const WORD: &'static str = "greeter";
+        type Event = NoEvent;
+        type Options = ();
+        type Command<'a> = ();
+
+        fn new(_: &Config) -> Self {
+            Self
+        }
+
+        fn longest_command(_: &Limits) -> usize {
+            32
+        }
+
+        fn parse(_: &Limits, _: &str) -> Result<(), String> {
+            Ok(())
+        }
+
+        fn command(&mut self, cx: &mut Context<'_, NoEvent>, client: Conn, (): ()) {
+            cx.reply(client, b"ok\n");
+        }
+
+        fn message(
+            &mut self,
+            _: &mut Context<'_, NoEvent>,
+            _: u32,
+            _: Conn,
+            _: &[u8],
+        ) -> Result<Receipt, CloseReason> {
+            Ok(Receipt::Kept)
+        }
+
+        fn peer_up(&mut self, cx: &mut Context<'_, NoEvent>, peer: u32) {
+            cx.send(peer, b"hello");
+        }
+    }
+
+    let simulation = Simulation::<Greeter>::new(|id, _| id)
+        .servers(3)
+        .recovery_time(Duration::from_millis(20_000));
+    for seed in 120..160 {
+        let events = AnySubject::plan(&simulation, seed, Profile::Crash).events;
+        assert!(events.len() < 3_000, "seed {seed}: {}", events.len());
+        for event in events {
+            if let Change::Say(_, bytes) = event.change {
+                let requests = bytes.iter().filter(|&&byte| byte == b'\n').count();
+                assert!(requests <= 32, "seed {seed}: {requests}");
+            }
+        }
+    }
+}
+
+#[test]
 fn no_more_servers_are_down_than_the_limit_even_in_a_shrunk_plan() {
     let at_least = |count| {
         probes().always("enough", move |cluster| {
