@@ -196,7 +196,7 @@ impl<const FLAW: u8> Service for Flawed<FLAW> {
 fn violated<const FLAW: u8>(profile: Profile) -> impl Iterator<Item = &'static str> {
     let servers = Servers::<Flawed<FLAW>>::new(None);
     let violation = move |seed| run_seed(&servers, seed, profile).verdict.violation;
-    (0..200).filter_map(violation).map(|found| found.property)
+    (0..1000).filter_map(violation).map(|found| found.property)
 }
 
 fn caught<const FLAW: u8>(profile: Profile) -> Option<&'static str> {
