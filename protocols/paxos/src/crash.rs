@@ -8,7 +8,7 @@ use crate::value::Value;
 use crate::{Cx, Paxos};
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
-use chatroom_consensus::Output;
+use chatroom_consensus::{Output, Record};
 use chatroom_replica::state_machine::StateMachine;
 
 /// The steps at which this server is to crash.
@@ -148,8 +148,20 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
 
     /// Starts an election if a client's command is pending and an armed crash point requires one.
     pub(crate) fn lead_to_crash(&mut self, cx: &Cx<'_>) {
-        if !self.requests.is_empty() && self.must_lead_to_crash() {
+        if !self.requests.is_empty() && self.must_lead_to_crash() && !self.is_leader_busy() {
             self.consensus.take_over(cx.now());
         }
+    }
+
+    /// Returns whether another server leads, and this one has accepted a proposal of its ballot that
+    /// is still undecided. Two armed servers would otherwise keep deposing each other while the vote
+    /// of a slow disk is missing.
+    #[cold]
+    fn is_leader_busy(&self) -> bool {
+        let group = self.consensus.group();
+        let leader = group.leader().map(|id| &group.peers()[id as usize]);
+        let leading = leader.and_then(|peer| peer.status.leading);
+        let mut records = self.consensus.records_after(self.consensus.frontier());
+        records.any(|record| matches!(record, Record::Accepted(_, at, _) if Some(at) == leading))
     }
 }
