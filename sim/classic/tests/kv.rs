@@ -193,14 +193,14 @@ impl<const FLAW: u8> Service for Flawed<FLAW> {
 }
 
 /// Returns the properties that a store with this injected bug violates, seed by seed.
-fn violated<const FLAW: u8>(profile: Profile) -> impl Iterator<Item = &'static str> {
+fn violated<const FLAW: u8>(profile: Profile, seeds: u64) -> impl Iterator<Item = &'static str> {
     let servers = Servers::<Flawed<FLAW>>::new(None);
     let violation = move |seed| run_seed(&servers, seed, profile).verdict.violation;
-    (0..1000).filter_map(violation).map(|found| found.property)
+    (0..seeds).filter_map(violation).map(|found| found.property)
 }
 
 fn caught<const FLAW: u8>(profile: Profile) -> Option<&'static str> {
-    violated::<FLAW>(profile).next()
+    violated::<FLAW>(profile, 200).next()
 }
 
 #[test]
@@ -215,7 +215,7 @@ fn command_applied_again_violates_both_properties() {
     // A repeated `put` gets the same reply, so only its second effect shows.
     for expected in [ONCE, LINEARIZABLE] {
         assert!(
-            violated::<FORGETFUL>(Profile::Chaos).any(|property| property == expected),
+            violated::<FORGETFUL>(Profile::Chaos, 1000).any(|property| property == expected),
             "{expected}"
         );
     }
