@@ -136,8 +136,8 @@ struct History {
     sent: BTreeMap<BucketAddress, Sent>,
     /// The number of the next message from each epoch of each sender.
     next: BTreeMap<(BucketAddress, u64), u64>,
-    /// The number of the last request handled from each (server, incarnation).
-    requests: BTreeMap<(u32, u64), u64>,
+    /// The numbers of the requests handled from each (server, incarnation), with their clients.
+    requests: BTreeMap<(u32, u64), BTreeMap<u64, Option<Conn>>>,
 }
 
 /// The messages sent to one bucket. The oldest are dropped once they can't be delivered again.
@@ -267,7 +267,7 @@ impl Reference {
     pub const DURABILITY: &'static str = "durability";
     /// Messages between agents are applied exactly once and in order, and only if they were sent.
     pub const DELIVERY: &'static str = "delivery";
-    /// The messages of a server's clients take effect at most once, and in order.
+    /// Clients' messages take effect at most once, and those of one connection in order.
     pub const ONCE: &'static str = "once";
     /// A timer never fires early, and fires before any message that is handled after its due time.
     pub const TIMERS: &'static str = "timers";
@@ -776,19 +776,25 @@ impl Reference {
                 incarnation,
                 request,
             } => {
-                let last = histories[at]
+                let server_run = self.server_runs.entry((*server, *incarnation)).or_default();
+                let client = server_run.get(*request).map(|asked| asked.client);
+                let handled = histories[at]
                     .requests
                     .entry((*server, *incarnation))
                     .or_default();
-                check(*request > *last, Self::ONCE, [step], || {
+                // Another connection's request may pass one that is forwarded to its key's bucket.
+                let later = handled
+                    .range(request..)
+                    .rfind(|(number, of)| *number == request || **of == client);
+                check(later.is_none(), Self::ONCE, [step], || {
                     format!(
-                        "{agent} handled {}, {}, after request {last}",
+                        "{agent} handled {}, {}, after request {}",
                         observed.sender.describe(),
-                        message()
+                        message(),
+                        later.map_or(request, |(number, _)| number)
                     )
                 })?;
-                *last = *request;
-                let server_run = self.server_runs.entry((*server, *incarnation)).or_default();
+                handled.insert(*request, client);
                 let is_old = *request <= server_run.forgotten + server_run.requests.len() as u64;
                 let is_known = match server_run.get(*request) {
                     Some(asked) => {
