@@ -56,7 +56,7 @@ const WAIVERS: &[(&str, Reached)] = &[
         Plan,
     ),
     (
-        "a reply waited for replicas with slower disks than the client's server",
+        "a reply waited for slower disks than the client's server had measured",
         Plan,
     ),
     (

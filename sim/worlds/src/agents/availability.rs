@@ -39,7 +39,7 @@ const LONG_WAIT: u64 = 3;
 
 pub(super) const AGENT_REMOVED: Cause = Cause::new("the agent did not exist, or was removed");
 const SLOWER_DISK: Cause =
-    Cause::new("a reply waited for replicas with slower disks than the client's server");
+    Cause::new("a reply waited for slower disks than the client's server had measured");
 const SKIPPED: Cause =
     Cause::new("a replica caught up from a new leader's snapshot over narrow links");
 
@@ -185,9 +185,9 @@ impl Availability {
     }
 
     /// Returns whether a request needs a replica with a slower disk than the client's server, which
-    /// sets its timeout by its own disk.
+    /// sets its timeout by its own latest writes.
     fn waits_for_slower_disk(&self, request: &Request) -> bool {
-        let own = self.faults.disk_delay(request.server);
+        let own = self.faults.measured_disk_delay(request.server);
         let mut servers = request.groups.iter().flat_map(|group| &group.servers);
         servers.any(|server| self.faults.disk_delay(*server) > own)
     }

@@ -20,7 +20,7 @@ use chatroom_core::{CloseReason, ErrorCode, NodeEvent};
 use chatroom_machine::{Conn, Instant, Machine};
 use chatroom_sim::lines::LineObserver;
 use chatroom_sim::names::{Client, Incarnation, Peer};
-use chatroom_sim::observer::{Context, Event, Violation};
+use chatroom_sim::observer::{Context, DiskEvent, Event, Violation};
 use chatroom_sim::plan::{Change, DiskFault, Plan};
 use chatroom_sim::sometimes::Sometimes;
 use chatroom_sim::waiver::{Cause, PROTOCOL};
@@ -520,6 +520,10 @@ impl Judge {
                 self.accepted.retain(|(of, _), _| of != who);
                 self.reference.ended(who.host.0.into(), false);
             }
+            Event::Disk {
+                who,
+                event: DiskEvent::Stored { .. },
+            } => self.availability.faults.stored(who.host, context.now),
             Event::Change { change } => {
                 self.availability.faults.changed(context.now, change);
                 match change {

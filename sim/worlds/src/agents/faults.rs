@@ -9,6 +9,7 @@ use chatroom_machine::{Duration, Instant};
 use chatroom_sim::names::Host;
 use chatroom_sim::plan::{Change, Connects, DiskFault, MAX_MOMENT, Plan, ScheduledChange};
 use chatroom_sim::waiver::Cause;
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 /// Servers that first start within this time start together, which is no fault.
@@ -34,6 +35,8 @@ pub(super) struct Faults {
     /// When links carried nothing, in one or both directions.
     cuts: Vec<([u32; 2], Range<Instant>)>,
     jumps: Vec<(Instant, Duration)>,
+    /// When each server last finished a write.
+    stored: BTreeMap<u32, Instant>,
     /// The largest drift of any clock, in parts per million.
     drift: u64,
     /// The number of servers with which the grid begins.
@@ -116,6 +119,7 @@ impl Faults {
             others: Vec::new(),
             cuts: Vec::new(),
             jumps: Vec::new(),
+            stored: BTreeMap::new(),
             drift: 0,
             initial_servers: initial_servers(plan).unwrap_or(plan.hosts).into(),
             warm_up: BOOTSTRAP + slow::allowance(plan).times(3),
@@ -295,6 +299,18 @@ impl Faults {
             _ => None,
         });
         delays.max().unwrap_or(Duration::ZERO)
+    }
+
+    pub(super) fn stored(&mut self, host: Host, now: Instant) {
+        self.stored.insert(host.0.into(), now);
+    }
+
+    /// Returns the [delay](Self::disk_delay) that a server knows of: none before it has written
+    /// to its slow disk.
+    pub(super) fn measured_disk_delay(&self, server: u32) -> Duration {
+        let delay = self.disk_delay(server);
+        let has_measured = self.stored.get(&server) >= Some(&(self.plan.phases.heal + delay));
+        if has_measured { delay } else { Duration::ZERO }
     }
 
     /// Returns the moments at which an interval without new faults may begin.
