@@ -148,6 +148,7 @@ impl Oracle {
             }
         }
         let mut expected = Vec::new();
+        let mut deferred = BTreeSet::new();
         for (index, delivery) in history.deliveries.iter().enumerate() {
             let call = &delivery.task.call;
             let origin = match delivery.task.origin {
@@ -164,6 +165,9 @@ impl Oracle {
                     call: call.clone(),
                     code: reply.code.clone(),
                 });
+                if delivery.effects().contains(&Effect::Defer) {
+                    deferred.insert(call);
+                }
             }
         }
         let letters = || {
@@ -186,7 +190,8 @@ impl Oracle {
         for (DeadLetter { call, code, .. }, is_listed) in expected.iter().zip(is_listed) {
             let entity = &call.target.entity;
             if is_listed {
-                with_older_letter.insert(entity);
+                // A call that has deferred its reply may have failed after later calls.
+                with_older_letter.extend((!deferred.contains(call)).then_some(entity));
                 continue;
             }
             // A new letter evicts the oldest ones of a key, and only in a shard that is half full.
