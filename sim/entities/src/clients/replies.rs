@@ -84,8 +84,11 @@ pub(super) fn receive_state(
     address: &Address,
     reply: &str,
 ) -> Checked<bool> {
-    let [state, status, _, timers, deferred, last, _] = fields(reply);
+    let [state, status, _, timers, deferred, last, _, _, reason] = fields(reply);
     if status != "idle" {
+        let size = reason.strip_prefix("the shard holds ");
+        let size = size.and_then(|rest| rest.split_once(' ')?.0.parse().ok());
+        history.largest_shard = history.largest_shard.max(size.unwrap_or(0));
         return Ok(false);
     }
     application.catch_up(history, address, state, None)?;

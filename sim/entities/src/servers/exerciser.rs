@@ -486,7 +486,7 @@ impl Application for Exerciser {
     }
 
     fn needs_more_room(&self, history: &History) -> bool {
-        self.quota.may_be_full(history)
+        self.quota.may_be_stuck(history)
     }
 
     fn settle(&mut self, history: &mut History, entity: &Address, state: &str) -> Checked {

@@ -179,8 +179,8 @@ fn add_quota(plan: &mut Plan, choice: Choice) {
     }
 }
 
-/// Sets a quota that the sends of a single call exceed. They stay well below three times the quota,
-/// where a shard may need an operator, so the backlog must drain by itself.
+/// Sets a quota that the sends of a single call exceed. Unless other data brings the shard to three
+/// times the quota, where it may need an operator, the backlog must drain by itself.
 fn add_fan_out(plan: &mut Plan, choice: Choice) {
     let quota = choice.on("bytes").between(20_000, 24_000);
     QUOTA.set(plan, quota);

@@ -79,10 +79,12 @@ impl Quota {
         upper_bound(history, kind) + runs.count() * (MAX_GROWTH + RECORD_OVERHEAD) >= self.bytes / 2
     }
 
-    /// Returns whether a shard may be full even without the calls that wait in it.
-    pub(super) fn may_be_full(&self, history: &History) -> bool {
+    /// Returns whether a shard may need an operator: it may be full even without the calls that
+    /// wait in it, or with them it has reached the size at which none may grow it.
+    pub(super) fn may_be_stuck(&self, history: &History) -> bool {
         let mut kinds = history.entities.keys().map(|address| &address.kind);
-        kinds.any(|kind| upper_bound(history, kind) + MAX_GROWTH >= self.bytes)
+        history.largest_shard >= OVERDRAFT * self.bytes
+            || kinds.any(|kind| upper_bound(history, kind) + MAX_GROWTH >= self.bytes)
     }
 }
 
