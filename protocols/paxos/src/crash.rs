@@ -8,13 +8,15 @@ use crate::value::Value;
 use crate::{Cx, Paxos};
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
-use chatroom_consensus::{Output, Record};
+use chatroom_consensus::{Ballot, Output, Record};
 use chatroom_replica::state_machine::StateMachine;
 
 /// The steps at which this server is to crash.
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Crashes {
     points: Vec<CrashPoint>,
+    /// The ballot of the leader that is to be deposed, and the last slot that it may finish first.
+    awaited: Option<(Ballot, u64)>,
     /// Whether a crash point was reached. The server exits after handling the current outputs.
     is_due: bool,
     /// Whether the server is flushing its connections in order to exit. It ignores all input.
@@ -83,12 +85,17 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         };
     }
 
-    /// Checks an output against the armed crash points, and returns `true` if the server exits
-    /// instead of handling it. A broadcast on behalf of this server's own clients that triggers a
+    /// Checks an output against the armed crash points, and returns `true` if it is dropped, as when
+    /// the server exits instead. A broadcast on behalf of this server's own clients that triggers a
     /// crash is first sent to the peers that the crash point lists.
     pub(crate) fn crashes_at(&mut self, cx: &mut Cx<'_>, output: &Output<Value>) -> bool {
         if self.crashes.points.is_empty() || self.crashes.exiting {
             return self.crashes.exiting;
+        }
+        if let Output::Send(_, PaxosMessage::Nack(_)) = output {
+            // It would overtake the P1a, which waits for the disk, and so a busy leader could outbid
+            // this server every time.
+            return self.consensus.is_candidate() && self.wants_election();
         }
         if let Output::Send(to, message) = output {
             self.crash_after(*to, message);
@@ -146,22 +153,41 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         must_lead && self.consensus.has_vote()
     }
 
-    /// Starts an election if a client's command is pending and an armed crash point requires one.
+    /// Returns whether a client's command is pending and an armed crash point requires an election.
+    fn wants_election(&self) -> bool {
+        !self.requests.is_empty() && self.must_lead_to_crash()
+    }
+
     pub(crate) fn lead_to_crash(&mut self, cx: &Cx<'_>) {
-        if !self.requests.is_empty() && self.must_lead_to_crash() && !self.is_leader_busy() {
+        if self.wants_election() && !self.is_leader_busy() {
             self.consensus.take_over(cx.now());
         }
     }
 
-    /// Returns whether another server leads, and this one has accepted a proposal of its ballot that
-    /// is still undecided. Two armed servers would otherwise keep deposing each other while the vote
-    /// of a slow disk is missing.
+    /// Returns whether another server leads, and has yet to finish the proposals that this one had
+    /// accepted from it when it began to wait. Two armed servers would otherwise keep deposing each
+    /// other while the vote of a slow disk is missing. Later proposals don't count, since a stream
+    /// of them may never end.
     #[cold]
-    fn is_leader_busy(&self) -> bool {
+    fn is_leader_busy(&mut self) -> bool {
         let group = self.consensus.group();
         let leader = group.leader().map(|id| &group.peers()[id as usize]);
         let leading = leader.and_then(|peer| peer.status.leading);
-        let mut records = self.consensus.records_after(self.consensus.frontier());
-        records.any(|record| matches!(record, Record::Accepted(_, at, _) if Some(at) == leading))
+        let frontier = self.consensus.frontier();
+        let last_accepted = || {
+            let records = self.consensus.records_after(frontier);
+            let accepted = records.filter_map(|record| {
+                let Record::Accepted(slot, at, _) = record else {
+                    return None;
+                };
+                (Some(at) == leading).then_some((at, slot))
+            });
+            accepted.max()
+        };
+        let awaited = self.crashes.awaited.filter(|(at, _)| Some(*at) == leading);
+        self.crashes.awaited = awaited.or_else(last_accepted);
+        self.crashes
+            .awaited
+            .is_some_and(|(_, slot)| slot >= frontier)
     }
 }
