@@ -777,15 +777,17 @@ impl Reference {
                 request,
             } => {
                 let server_run = self.server_runs.entry((*server, *incarnation)).or_default();
-                let client = server_run.get(*request).map(|asked| asked.client);
+                // A request that is forwarded to its key's bucket holds up only its own connection,
+                // and only until it gets an error.
+                let waiting = server_run.get(*request).filter(|asked| !asked.is_over);
+                let client = waiting.map(|asked| asked.client);
                 let handled = histories[at]
                     .requests
                     .entry((*server, *incarnation))
                     .or_default();
-                // Another connection's request may pass one that is forwarded to its key's bucket.
                 let later = handled
                     .range(request..)
-                    .rfind(|(number, of)| *number == request || **of == client);
+                    .rfind(|(number, of)| *number == request || client.is_some() && **of == client);
                 check(later.is_none(), Self::ONCE, [step], || {
                     format!(
                         "{agent} handled {}, {}, after request {}",
