@@ -431,6 +431,28 @@ class Advice(Stored):
                 with self.subTest(value):
                     self.assertNotIn("model_dump", self.refusal(type(value), "input", value))
 
+    def test_an_advised_dump_can_be_validated_again(self):
+        for options in ({}, {"alias": "userId"}, {"validation_alias": "userId"}, {"serialization_alias": "userId"}):
+            kind = pydantic.create_model("User", other=(Any, ...), user_id=(int, pydantic.Field(0, **options)))
+            key = options.get("alias") or options.get("validation_alias") or "user_id"
+            value = model(kind)(part=kind(other=Decimal(1), **{key: 7}))
+            with self.subTest(options):
+                dumped = value.model_dump(mode="json", by_alias=True)
+                is_safe = type(value).model_validate(dumped).part.user_id == 7
+                self.assertEqual("by_alias=True" in self.refusal(type(value), "input", value), is_safe)
+
+    def test_the_refusal_of_a_secret_names_its_place(self):
+        secret = pydantic.SecretStr("t")
+        for hint, validate in itertools.product((pydantic.SecretStr, Optional[pydantic.SecretStr]), MODES):
+            login = pydantic.create_model("Login", count=(int, 1), token=(hint, ...))
+            outer, wrong = model(list[login]), login(token=secret)
+            wrong.count = "x"
+            with self.subTest(hint=hint, validate=validate):
+                self.assertIn("expected no secret", self.refusal(hint, validate, secret))
+                refusal = self.refusal(outer, validate, outer(part=[login(token=secret)]))
+                self.assertIn(".part[0].token: expected no secret", refusal)
+                self.assertIn(".count: expected an integer", self.refusal(login, validate, wrong))
+
     def test_a_refusal_uses_up_no_iterator_and_masks_no_key(self):
         kind, numbers = model(Any), iter(range(3))
         self.assertNotIn("accepts it", self.refusal(kind, "input", kind(part=numbers)))

@@ -11,7 +11,7 @@ from typing import Any
 
 from ..wire import Mismatch, message
 from . import iterables, marks
-from .base import REFERENCE, Schema
+from .base import NO_SECRET, REFERENCE, Schema
 from .containers import in_order
 from .items import serializing
 from .parts import layout_of, rewrite
@@ -88,8 +88,7 @@ def _readable(verbatim: Callable[[Any], Collection[str]], part: Any, data: Any) 
     elif type(data) is list and isinstance(part, (set, frozenset)):
         return in_order(data)
     elif _is_masked(part, data):
-        problem = "expected no secret, which pydantic would replace with asterisks"
-        raise Mismatch(f"{problem}: store its `get_secret_value()`, if disks and backups may hold that")
+        raise Mismatch(NO_SECRET)
     return data
 
 

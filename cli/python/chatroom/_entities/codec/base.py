@@ -26,6 +26,10 @@ Schema = dict[str, Any]
 
 # How a schema's reference to a named one begins.
 REFERENCE = "#/components/schemas/"
+NO_SECRET = (
+    "expected no secret, which pydantic would replace with asterisks: store its `get_secret_value()` "
+    "in a field of the plain type, if disks and backups may hold that"
+)
 
 
 class Role(enum.Enum):

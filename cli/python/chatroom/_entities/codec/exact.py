@@ -13,12 +13,12 @@ from . import history, marks
 from .adapters import checking, dump, schema_of
 from .base import Codec, Schema, Schemas, Unknown
 from .changes import is_retyped, loss
-from .core_schemas import nodes_of, serializes
+from .core_schemas import classes_of, nodes_of, serializes
 from .parts import difference, layout_of, may_probe, origin_of
 from .records import Row, default_of
 
 _set = object.__setattr__
-_WAY_OUT = '; if you cannot change the class, store its `model_dump(mode="json")` as a dict'
+_WAY_OUT = '; if you cannot change the class, store its `model_dump(mode="json", by_alias=True)` as a dict'
 
 
 class Atom(Codec):
@@ -197,11 +197,15 @@ class ExactModel(Row):
 
 
 def _with_way_out(error: Mismatch, model: Any) -> Mismatch:
-    """Advises a dump only if that loses nothing but types. It masks secrets, and omits the fields of a subclass."""
+    """Advises a dump only if that loses nothing but types.
+
+    It masks secrets, omits the fields of a subclass, and may use keys that the model does not read.
+    """
     problem = error.args[0].removesuffix(_WAY_OUT)
     # Such an error is about an attribute that is no field, which no dump has. A serializer may hide anything.
-    is_dumped = 'validate="always"' not in problem and not any(map(serializes, nodes_of(model.__pydantic_core_schema__)))
-    if is_dumped and may_probe(model):
+    schema = model.__pydantic_core_schema__
+    is_dumped = 'validate="always"' not in problem and not any(map(serializes, nodes_of(schema)))
+    if is_dumped and not any(layout_of(kind).renamed for kind in classes_of(schema)) and may_probe(model):
         with contextlib.suppress(Mismatch), checking("a dump"):
             data = dump(model.__pydantic_serializer__, model)
             problem += _WAY_OUT if is_retyped(model, data) else ""

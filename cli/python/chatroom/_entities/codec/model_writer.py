@@ -291,6 +291,9 @@ class ModelWriter:
         with checking(self._name):
             try:
                 self._adapter.validate_json(spell(dump(self._adapter.serializer, value)))
+            except Mismatch:
+                # Some field holds a secret, and reports that itself.
+                return
             except pydantic().ValidationError as error:
                 for each in error.errors():
                     is_within = self._layout.is_root or each["loc"][:1] == (self._layout.keys[name],)

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple, TypeVar
 
 from ..wire import Mismatch, expected
 from . import trust
-from .base import Codec, Schema, Schemas, Unknown
+from .base import NO_SECRET, Codec, Schema, Schemas, Unknown
 from .scalars import FLOAT, NONE, SCALARS
 
 T = TypeVar("T")
@@ -179,8 +179,8 @@ class Union(Codec):
         return min(fits, key=lambda ranked: ranked[0])[1]
 
     def _mismatch(self, errors: dict[Codec, Mismatch], found: object) -> Mismatch:
-        """Returns the error of the only member that has got as far as a field, or of the one that a tag names."""
-        nested = [error for error in errors.values() if error.path]
+        """Returns the error of the only member that has got as far as a field or a secret, or that a tag names."""
+        nested = [error for error in errors.values() if error.path or error.args[0] == NO_SECRET]
         if len(nested) > 1 and isinstance(found, dict):
             tags = [(member.tags(), error) for member, error in errors.items()]
             for key in (key for key, item in found.items() if isinstance(item, (str, int, enum.Enum))):
