@@ -225,6 +225,12 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
         matches!(self.role, Role::PreVoting { .. } | Role::Scouting(_))
     }
 
+    /// Returns whether this server has begun phase 1, but its P1a still waits for the disk.
+    #[must_use]
+    pub const fn is_storing_ballot(&self) -> bool {
+        matches!(&self.role, Role::Scouting(scout) if !scout.sent)
+    }
+
     /// Returns whether this server leads or is connected to a leader.
     #[must_use]
     pub fn knows_leader(&self) -> bool {

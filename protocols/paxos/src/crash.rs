@@ -95,7 +95,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         if let Output::Send(_, PaxosMessage::Nack(_)) = output {
             // It would overtake the P1a, which waits for the disk, and so a busy leader could outbid
             // this server every time.
-            return self.consensus.is_candidate() && self.wants_election();
+            return self.consensus.is_storing_ballot() && self.wants_election();
         }
         if let Output::Send(to, message) = output {
             self.crash_after(*to, message);
