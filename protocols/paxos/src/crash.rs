@@ -92,10 +92,11 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         if self.crashes.points.is_empty() || self.crashes.exiting {
             return self.crashes.exiting;
         }
-        if let Output::Send(_, PaxosMessage::Nack(_)) = output {
-            // It would overtake the P1a, which waits for the disk, and so a busy leader could outbid
-            // this server every time.
-            return self.consensus.is_storing_ballot() && self.wants_election();
+        if let Output::Send(to, PaxosMessage::Nack(_)) = output {
+            // It would overtake the P1a, and so a busy leader could outbid this server every time.
+            // A candidate must get it, since only a leader repeats its requests.
+            let is_for_leader = self.consensus.group().leader() == Some(*to);
+            return is_for_leader && self.consensus.is_storing_ballot() && self.wants_election();
         }
         if let Output::Send(to, message) = output {
             self.crash_after(*to, message);
