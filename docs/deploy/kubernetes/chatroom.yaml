@@ -46,7 +46,7 @@ spec:
                   matchLabels: {app: chatroom}
       containers:
         - name: chatroom
-          image: chatroom:0.1.5
+          image: chatroom:0.1.6
           args: [serve, --grid, /etc/chatroom/grid.toml, --watch-grid, --id-from-hostname]
           ports:
             - {name: links, containerPort: 3000}
