@@ -26,7 +26,7 @@ locks = { type = "locks", voters = 3, shards = 2 }
 const REFUSED: i32 = 5;
 
 /// The releases whose agents have the current format, so that a grid can go back to them.
-const SAME_FORMAT: &[&str] = &["fa29899f", "0cb6e15a"];
+const SAME_FORMAT: &[&str] = &["fa29899f", "0cb6e15a", "a2e47038"];
 
 /// A client that creates one key or lock after another. A request that was applied twice would
 /// fail, because its key or lock would already exist.

@@ -7,12 +7,14 @@
 //! | `each PORT AGENT LINE COUNT DIGEST` | with each number below COUNT for `#`, the replies have this [`digest`] |
 //! | `above PORT AGENT LINE NUMBER` | the reply ends with a higher number |
 //! | `watched PORT AGENT LINE CHANGES` | the reply to a watch has these changes |
+//! | `follows PORT AFTER LAST MAY_EXPIRE` | watches get every revision up to LAST, or `expired` at once if that is allowed |
 //! | `once`, `until`, `listed` | requests about [entities](crate::entities) |
 //! | `prints`, `lists`, `exports` | commands of `chatroom entity`, [likewise](crate::entities) |
 //! | `nowhere FOLDER TEXT` | eventually no file in the folder contains the text |
 //! | `with_pydantic STEP…` | the same as that step, which is skipped if Python lacks pydantic |
 //! | `edit FILE OLD NEW` | nothing: it replaces a text in a file |
 //! | `run ARGUMENTS STATUS PART…` | the command exits with this status, and prints these parts |
+//! | `lacks ARGUMENTS PART` | the command succeeds, and does not print this |
 //! | `script ARGUMENTS FILE STATUS PART…` | the same for a command that reads this file |
 //! | `adopt SUBMISSION CASES VERDICTS SETTINGS` | nothing: it moves saved verdicts to this copy of the submission |
 //! | `rows FILE ROWS` | the CSV file has these rows, which may have more columns |
@@ -131,6 +133,7 @@ impl Sample {
                     "{context}"
                 );
             }
+            "follows" => self.check_watches(step, context),
             "once" | "until" | "listed" => self.check_entities(step, context),
             "prints" | "lists" => self.check_entity_command(step, context),
             "exports" => self.check_export(step, context),
@@ -187,6 +190,10 @@ impl Sample {
                 // This awaits a whole split of shards, and not one reply.
                 retry(4 * TIMEOUT, is_reached).expect(context);
             }
+            "lacks" => {
+                let printed = check_output(&mut self.command(&word(&step[1])), &[0.into()], context);
+                assert!(!printed.contains(&word(&step[2])), "{context}: {printed}");
+            }
             "counts" => {
                 let mut command = self.command(&word(&step[1]));
                 let printed = check_output(&mut command, &fields[2..3], context);
@@ -214,6 +221,27 @@ impl Sample {
             }
             "box" => self.check_box(&word(&step[1]), &fields[2..]),
             _ => panic!("{context}: there is no such step"),
+        }
+    }
+
+    fn check_watches(&self, step: &Value, context: &str) {
+        let mut client = Master::connect((self.host, number(&step[1])), TIMEOUT);
+        client.ask("codes");
+        let [first, last] = [2, 3].map(|index| step[index].as_u64().unwrap());
+        let mut after = first;
+        while after < last {
+            let reply = client.ask(&format!("watch {after}"));
+            if step[4] == true && after == first && reply.starts_with("error expired") {
+                return;
+            }
+            // Each change is a put of four words, the first of which is its revision.
+            let words = reply.strip_prefix("changes ").expect(context).split(' ');
+            let before = after;
+            for revision in words.skip(2).step_by(4) {
+                after += 1;
+                assert_eq!(revision, after.to_string(), "{context}");
+            }
+            assert!(after > before, "{context}: {reply}");
         }
     }
 
@@ -302,4 +330,9 @@ fn stored_files_of_fa29899f_open_whole() {
 #[test]
 fn stored_files_of_0cb6e15a_open_whole() {
     assert_eq!(check_each("0cb6e15a", check_with_processes), 5);
+}
+
+#[test]
+fn stored_files_of_a2e47038_open_whole() {
+    assert_eq!(check_each("a2e47038", check_with_processes), 5);
 }

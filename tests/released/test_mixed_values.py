@@ -37,7 +37,7 @@ class MixedValues(unittest.TestCase):
         return package(commit, Path(folder.name))
 
     def test_the_last_releases_and_ours_read_what_the_other_writes(self):
-        for last in map(self.release, ("fa29899f", "0cb6e15a")):
+        for last in map(self.release, ("fa29899f", "0cb6e15a", "a2e47038")):
             for paths in [(OURS, last, OURS), (last, OURS, last)]:
                 values = turns(*paths)
                 self.assertGreater(len(values), int(SEEDS) // 2)

@@ -28,7 +28,7 @@ class TestPackages(unittest.TestCase):
 
     def test_store_and_chat(self):
         # The first release has no package.
-        for commit in ("502d186", "2b7bf95", "b91f4b6", "da9498a", "fa29899f", "0cb6e15a"):
+        for commit in ("502d186", "2b7bf95", "b91f4b6", "da9498a", "fa29899f", "0cb6e15a", "a2e47038"):
             with self.subTest(commit):
                 store = self.start("--protocol", "kv", "--state", ".")
                 path = package(commit, store.folder / commit)
@@ -53,7 +53,7 @@ class TestPackages(unittest.TestCase):
 
     def test_agents(self):
         # The server can't tell the package of 502d186 from a client that 2b7bf95 promised the store's codes.
-        for commit in ("502d186", "2b7bf95", "b91f4b6", "da9498a", "fa29899f", "0cb6e15a"):
+        for commit in ("502d186", "2b7bf95", "b91f4b6", "da9498a", "fa29899f", "0cb6e15a", "a2e47038"):
             error = "ExpiredError" if commit == "502d186" else "RejectedError"
             with self.subTest(commit):
                 grid, path = self.start_grid(commit)
@@ -69,7 +69,7 @@ class TestPackages(unittest.TestCase):
                 """), ["ok value 1", error])
 
     def test_client_and_worker_of_entities(self):
-        for commit in ("2b7bf95", "b91f4b6", "da9498a", "fa29899f", "0cb6e15a"):
+        for commit in ("2b7bf95", "b91f4b6", "da9498a", "fa29899f", "0cb6e15a", "a2e47038"):
             with self.subTest(commit):
                 self.check_entities(*self.start_grid(commit))
 

@@ -142,3 +142,7 @@ class TestFromFa29899f(TestFrom2b7bf95):
 
 class TestFrom0cb6e15a(TestFromFa29899f):
     commit = "0cb6e15a"
+
+
+class TestFromA2e47038(TestFromFa29899f):
+    commit = "a2e47038"

@@ -21,7 +21,7 @@ if not importlib.util.find_spec("pydantic"):
 from tests.released import value_programs
 
 SEEDS = int(os.environ.get("VALUE_SEEDS", "300"))
-RELEASES = ("b91f4b6", "da9498a", "fa29899f", "0cb6e15a")
+RELEASES = ("b91f4b6", "da9498a", "fa29899f", "0cb6e15a", "a2e47038")
 ERROR = "error"
 
 
