@@ -97,6 +97,9 @@ STEPS = [
          "tools/bench/detection.py --first 0 --jobs 2 --max-misses 3 --max-seeds 8000; "
          "tools/bench/detection.py --first 0 --jobs 2 --max-misses 1 --max-seeds 2500 "
          "--program target/debug/examples/raft --table examples/raft/findings.txt", needs="build suites-build"),
+    Step("shrinking", RELEASE, SWEEPS,
+         "tools/bench/detection.py --first 0 --jobs 2 --reports; tools/bench/detection.py --first 0 --jobs 2 --reports "
+         "--program target/debug/examples/raft --table examples/raft/findings.txt", needs="build suites-build"),
     # It takes longer than the rest of the tier, so it has a workflow of its own.
     Step("hunt", RELEASE, SWEEPS, ".ci/hunt", needs="build", is_on_request=True),
     Step("programs", RELEASE, SWEEPS,

@@ -19,6 +19,8 @@ pub(crate) struct ActivityReport {
     pub(crate) weakened: u64,
     #[serde(default)]
     pub(crate) refusing: u64,
+    #[serde(default)]
+    pub(crate) stalled: u64,
 }
 
 impl ActivityReport {
@@ -32,6 +34,7 @@ impl ActivityReport {
             unsent: activity.unsent,
             weakened: activity.weakened,
             refusing: activity.refusing,
+            stalled: activity.stalled,
         })
     }
 
@@ -44,6 +47,7 @@ impl ActivityReport {
         self.unsent += other.unsent;
         self.weakened += other.weakened;
         self.refusing += other.refusing;
+        self.stalled += other.stalled;
         self
     }
 }

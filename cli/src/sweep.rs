@@ -13,7 +13,7 @@ use chatroom_sim::generate::Profile;
 use chatroom_sim::linearizability::UNDECIDED;
 use chatroom_sim::subject::{AnySubject, sweep_seed};
 use chatroom_sim::sweep::{SEEDS_FOR_ALL_CASES, Sweep, SweepReport};
-use chatroom_simulation::advice::{warn_of_activity, warn_of_undecided};
+use chatroom_simulation::advice::{warn_of_activity, warn_of_stalls, warn_of_undecided};
 use clap::Args;
 use groups::{Group, Groups};
 use indicatif::{ProgressBar, ProgressStyle};
@@ -198,6 +198,7 @@ impl ShardReport {
         if let Some(activity) = &self.activity {
             print_error(activity.to_string().as_bytes());
             warn_of_activity(activity.weakened, activity.refusing);
+            warn_of_stalls(activity.stalled);
         }
         print_error(self.waivers.describe(self.seeds).as_bytes());
         warn_of_undecided(self.undecided());
@@ -641,6 +642,7 @@ mod tests {
         assert_eq!(
             total.waivers.describe(total.seeds),
             "did not check order in 4 of the runs, because it rained\n\
+             least checked: order, in 2 of 6 runs (33 %)\n\
              warning: only 2 of 6 runs checked order to the end\n"
         );
     }

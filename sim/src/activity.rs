@@ -58,6 +58,9 @@ pub struct Activity {
     /// The number of runs in which the servers refused every request after they should have
     /// recovered. Only a checker that understands the replies can count these.
     pub refusing: u64,
+    /// The number of runs in which servers that should have recovered did so only after further
+    /// requests.
+    pub stalled: u64,
 }
 
 impl Activity {
@@ -69,6 +72,7 @@ impl Activity {
             unsent: 0,
             weakened: 0,
             refusing: 0,
+            stalled: 0,
         }
     }
 
@@ -101,5 +105,6 @@ impl Activity {
         self.unsent += other.unsent;
         self.weakened += other.weakened;
         self.refusing += other.refusing;
+        self.stalled += other.stalled;
     }
 }

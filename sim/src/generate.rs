@@ -53,7 +53,8 @@ pub use profile::{Families, Profile};
 
 use crate::names::{Client, Host};
 use crate::plan::{
-    Change, DiskFamilies, MOST_DOWN_NOTE, Plan, SPLIT_BATCHES_NOTE, add_disk_faults, add_old_disk,
+    Change, DiskFamilies, HEAL_NET_NOTE, MOST_DOWN_NOTE, Plan, SPLIT_BATCHES_NOTE, add_disk_faults,
+    add_old_disk,
 };
 use crate::random::Choice;
 use chatroom_machine::{Duration, Instant, ListenerId};
@@ -144,6 +145,12 @@ pub trait Commands {
     /// or stop one more does nothing. Paused and partitioned servers do not count.
     fn tolerated_outages(&self) -> Option<u16> {
         None
+    }
+
+    /// Returns how many of `hosts` servers must be running for progress, by default a majority. Some
+    /// plans leave the others down for good.
+    fn needed_servers(&self, hosts: u16) -> u16 {
+        hosts / 2 + 1
     }
 
     /// Returns whether messages between servers may be lost, duplicated and reordered within a
@@ -287,6 +294,9 @@ pub fn generate_for<C: Commands>(
         is_small,
         commands: &commands,
     };
+    // A server that has lost data is as good as down until it has been replaced.
+    let loses_data = !is_small && builder.add_data_loss();
+    let absentees = builder.draw_absentees();
     for host in (0..hosts).map(Host) {
         let begin = choice.on("life").at(host.0.into()).on("begin");
         // A small run may send its first request at once, and all servers must be up by then.
@@ -298,7 +308,11 @@ pub fn generate_for<C: Commands>(
         if !is_small {
             commands.add_requests(&mut builder, host);
         }
-        builder.add_end(host, !is_scattered && !is_small);
+        builder.add_end(
+            host,
+            absentees.contains(&host) && !loses_data,
+            !is_scattered && !is_small,
+        );
         if is_scattered && commands.has_volumes() {
             let choice = choice.on("disks").at(host.0.into());
             let disk = DiskFamilies::of(profile, choice.on("families"));
@@ -307,7 +321,6 @@ pub fn generate_for<C: Commands>(
     }
     if !is_small {
         builder.members();
-        builder.add_data_loss();
     }
     let tactic = match schedule {
         Schedule::Small => Some(builder.small_runs()),
@@ -415,6 +428,9 @@ impl<C: Commands> PlanBuilder<'_, C> {
         if self.families.crash {
             self.plan.add_note(SPLIT_BATCHES_NOTE, 500);
         }
+        if self.plan.net.repaired().is_some() {
+            self.plan.add_note(HEAL_NET_NOTE, 1);
+        }
         if let Some(most) = self.commands.tolerated_outages() {
             self.plan.add_note(MOST_DOWN_NOTE, most);
         }
@@ -440,11 +456,26 @@ impl<C: Commands> PlanBuilder<'_, C> {
         }
     }
 
-    /// Starts the host after the heal in 94% of the cases, and adds its final requests unless bytes
+    /// Draws the hosts that the heal does not revive: in one plan of five, some of those that progress
+    /// does not need.
+    fn draw_absentees(&self) -> Vec<Host> {
+        let choice = self.choice.on("absentees");
+        let hosts = self.plan.hosts;
+        let spare = hosts.saturating_sub(self.commands.needed_servers(hosts));
+        if spare == 0 || !choice.chance(200) {
+            return Vec::new();
+        }
+        let mut absentees: Vec<_> = (0..hosts).map(Host).collect();
+        choice.on("hosts").shuffle(&mut absentees);
+        absentees.truncate(choice.on("count").between(1, spare.into()) as usize);
+        absentees
+    }
+
+    /// Starts the host after the heal unless it is absent, and adds its final requests unless bytes
     /// are damaged.
-    fn add_end(&mut self, host: Host, has_rounds: bool) {
+    fn add_end(&mut self, host: Host, is_absent: bool, has_rounds: bool) {
         let choice = self.choice.on("end").at(host.0.into());
-        if !choice.on("stays").chance(60) {
+        if !is_absent {
             let at = self.heal + choice.on("at").below(REVIVAL);
             self.push(at, Change::Start(host));
         } else if has_rounds && self.families.crash {

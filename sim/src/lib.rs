@@ -198,6 +198,8 @@ mod net;
 pub mod observer;
 pub mod plan;
 pub mod random;
+#[doc(hidden)]
+pub mod recovery;
 pub mod shrink;
 pub mod sometimes;
 // Unit tests include it, so that no other crate of a test build gets the feature.

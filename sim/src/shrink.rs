@@ -14,7 +14,7 @@
 mod parts;
 
 use crate::names::{Client, Host};
-use crate::plan::{Change, Direction, Net, Plan, SPLIT_BATCHES_NOTE};
+use crate::plan::{Change, Direction, HEAL_NET_NOTE, Net, Plan, SPLIT_BATCHES_NOTE};
 use crate::random::Choice;
 use chatroom_machine::{Duration, Instant};
 use parts::Parts;
@@ -114,6 +114,10 @@ pub(crate) fn shrink_before(
         shrinker.drop_blocks(Parts::lines, usize::MAX);
         shrinker.heal_at_once();
         shrinker.simplify_net();
+        // While the note has something to repair, correct servers may depend on it.
+        if shrinker.best.repaired_net().is_none() {
+            shrinker.edit(|plan| _ = plan.notes.remove(HEAL_NET_NOTE));
+        }
         shrinker.edit(|plan| _ = plan.notes.remove(SPLIT_BATCHES_NOTE));
         shrinker.shorten();
         shrinker.round_times();

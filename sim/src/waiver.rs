@@ -135,8 +135,8 @@ impl Totals {
         }
     }
 
-    /// Returns a line for each cause, and a warning about the properties that were checked in fewer
-    /// than half of the sweep's `seeds`.
+    /// Returns a line for each cause, one with the least checked properties, and a warning about
+    /// those that were checked in fewer than half of the sweep's `seeds`.
     #[must_use]
     pub fn describe(&self, seeds: u64) -> String {
         let mut text = String::new();
@@ -157,6 +157,11 @@ impl Totals {
             let unchecked = waivers.map(|(_, runs)| runs).sum();
             (seeds.saturating_sub(unchecked), property.as_str())
         });
+        if let Some((runs, properties)) = group(checked.clone()).next() {
+            let percent = u128::from(runs) * 100 / u128::from(seeds.max(1));
+            text +=
+                &format!("least checked: {properties}, in {runs} of {seeds} runs ({percent} %)\n");
+        }
         for (runs, properties) in group(checked.filter(|(runs, _)| 2 * runs < seeds)) {
             text +=
                 &format!("warning: only {runs} of {seeds} runs checked {properties} to the end\n");
@@ -191,15 +196,19 @@ mod tests {
             let mut totals = Totals::default();
             runs.iter().for_each(|run| totals.add_run(run));
             let text = totals.describe(runs.len() as u64);
+            let mut least = runs.len();
             for property in PROPERTIES {
                 let is_checked = |run: &&Sometimes| !run.waivers().any(|waiver| waiver.skips(property));
                 let checked = runs.iter().filter(is_checked).count();
+                least = least.min(checked);
                 let warns = text.lines().any(|line| {
                     let names = |waived: &&str| includes(waived, property) && line.contains(waived);
                     line.starts_with("warning") && PROPERTIES.iter().any(names)
                 });
                 prop_assert_eq!(warns, 2 * checked < runs.len(), "{}: {}", property, text);
             }
+            let share = format!(", in {least} of {} runs (", runs.len());
+            prop_assert_eq!(text.contains(&share), least < runs.len(), "{}", text);
         }
     }
 

@@ -191,7 +191,8 @@ impl Sample {
                 retry(4 * TIMEOUT, is_reached).expect(context);
             }
             "lacks" => {
-                let printed = check_output(&mut self.command(&word(&step[1])), &[0.into()], context);
+                let printed =
+                    check_output(&mut self.command(&word(&step[1])), &[0.into()], context);
                 assert!(!printed.contains(&word(&step[2])), "{context}: {printed}");
             }
             "counts" => {

@@ -7,7 +7,7 @@
 
 The table lists the bugs, with the options that select servers which can show them. CPU time is that of the whole
 process until the first violation, without shrinking. --reports also shrinks each failure, and measures the lines and
-requests of the shrunk plan and the CPU time of the report.
+requests of the shrunk plan and the CPU time of the report. It fails unless the correct code passes each shrunk plan.
 """
 
 from __future__ import annotations
@@ -42,6 +42,8 @@ class Report:
     lines: int
     requests: int
     cpu_seconds: float
+    # What a replay without the bug has printed, if it failed.
+    false_alarm: str | None
 
     def is_short(self) -> bool:
         return self.lines <= SHORT_LINES and self.requests <= SHORT_REQUESTS and self.cpu_seconds <= SHORT_SECONDS
@@ -73,13 +75,24 @@ def run(command: list[str], expected_status: int) -> tuple[bytes, float]:
     return output, usage.ru_utime + usage.ru_stime
 
 
+def without_profile(options: list[str]) -> list[str]:
+    pairs = zip(options[::2], options[1::2])
+    return [word for pair in pairs if pair[0] != "--profile" for word in pair]
+
+
 def measure_report(program: Path, bug: Bug, seed: int) -> Report:
     with tempfile.TemporaryDirectory() as folder:
         command = [str(program), "sim", "run", "--broken", bug.name, *bug.options, "--seed", str(seed)]
         _, seconds = run([*command, "--failures", folder], expected_status=1)
-        lines = [line for line in next(Path(folder).glob("*.plan")).read_text().splitlines() if line.startswith("at ")]
+        plan = next(Path(folder).glob("*.plan"))
+        lines = [line for line in plan.read_text().splitlines() if not line.startswith("note broken ")]
+        plan.write_text("\n".join(lines) + "\n")
+        replay = subprocess.run([str(program), "sim", "replay", *without_profile(bug.options), str(plan)], cwd=folder,
+                                capture_output=True, text=True, check=False)
+    lines = [line for line in lines if line.startswith("at ")]
     said = [line for line in lines if line.split()[2] == "say"]
-    return Report(len(lines), sum(max(1, line.count(r"\n")) for line in said), seconds)
+    return Report(len(lines), sum(max(1, line.count(r"\n")) for line in said), seconds,
+                  replay.stdout + replay.stderr if replay.returncode else None)
 
 
 def search(program: Path, bug: Bug, seeds: range, has_report: bool) -> Search:
@@ -148,7 +161,7 @@ def parse_arguments() -> tuple[argparse.Namespace, list[Bug]]:
     add("--jobs", type=positive, default=1, help="search for this many bugs concurrently")
     add("--max-misses", type=int, metavar="N", help="fail if a round misses more than N bugs")
     add("--max-seeds", type=int, metavar="N", help="fail if a round needs more than N seeds in total")
-    add("--reports", action="store_true", help="also shrink each failure, and measure its plan")
+    add("--reports", action="store_true", help="also shrink each failure, measure its plan, and replay it without the bug")
     add("--pin", action="store_true", help="write the seeds of the first round into the table")
     options = parser.parse_args()
     for path in (options.program, options.table):
@@ -181,6 +194,10 @@ def main() -> int:
     status = 0
     for first, searches in rounds.items():
         summarize(first, options.limit, searches)
+        for name, each in searches.items():
+            if each.report and each.report.false_alarm:
+                print(f"error: the shrunk plan of {name} fails without it:\n{each.report.false_alarm}", file=sys.stderr)
+                status = 1
         misses = sum(not each.violated for each in searches.values())
         seeds = sum(each.seeds for each in searches.values())
         for what, count, most in [("misses", misses, options.max_misses), ("seeds", seeds, options.max_seeds)]:

@@ -1,6 +1,7 @@
 //! A chat and a replicated store on one node, each with a checker that sees only its own service.
 
 use crate::kv::{self, Store};
+use crate::paxos::{PROGRESS_BOUND, RECOVERY};
 use crate::slow;
 use chatroom_core::{
     Config, MASTERS, Node, NodeEvent, Protocol, ServiceEvent, ServiceList, Services, Times,
@@ -14,6 +15,7 @@ use chatroom_sim::names::{Client, Host};
 use chatroom_sim::observer::{Context, Event, Violation};
 use chatroom_sim::plan::{Change, Plan, PlanError};
 use chatroom_sim::random::Choice;
+use chatroom_sim::recovery::Recovery;
 use chatroom_sim::sometimes::Sometimes;
 use chatroom_sim::subject::Subject;
 use chatroom_sim::waiver::Cause;
@@ -223,15 +225,13 @@ fn of_service<'a, E: 'static>(
 }
 
 /// Checks the logs that clients of the chat read.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct ChatJudge {
     sent: BTreeSet<String>,
-    /// The servers that have been up since shortly after the faults.
-    up: BTreeSet<Host>,
-    /// The time by which a server must have started to count as up.
-    settled: Instant,
+    recovery: Recovery,
+    /// The last message of each server, which all must get, and when it was sent.
+    last: BTreeMap<String, Instant>,
     is_damaged: bool,
-    logs: BTreeMap<Host, (u64, BTreeSet<String>)>,
     sometimes: Sometimes,
 }
 
@@ -240,9 +240,13 @@ impl ChatJudge {
         let mut sometimes = Sometimes::new();
         sometimes.expect("read a log of the chat");
         Self {
-            settled: plan.phases.heal + Duration::from_millis(1_000),
+            sent: BTreeSet::new(),
+            recovery: slow::recovery(plan, RECOVERY, Duration::ZERO)
+                .answering_within(PROGRESS_BOUND)
+                .needing(1),
+            last: BTreeMap::new(),
+            is_damaged: false,
             sometimes,
-            ..Self::default()
         }
     }
 
@@ -267,10 +271,18 @@ impl ChatJudge {
 }
 
 impl<M: Machine> LineObserver<M> for ChatJudge {
-    fn client_sent(&mut self, _: &Context<'_, M>, _: Client, line: &[u8]) -> Result<(), Violation> {
-        let line = String::from_utf8_lossy(line);
-        self.sent
-            .extend(line.strip_prefix("broadcast ").map(str::to_owned));
+    fn client_sent(
+        &mut self,
+        context: &Context<'_, M>,
+        client: Client,
+        line: &[u8],
+    ) -> Result<(), Violation> {
+        if let Some(text) = String::from_utf8_lossy(line).strip_prefix("broadcast ") {
+            self.sent.insert(text.to_owned());
+            if client.number == READER {
+                self.last.insert(text.to_owned(), context.now);
+            }
+        }
         Ok(())
     }
 
@@ -287,8 +299,20 @@ impl<M: Machine> LineObserver<M> for ChatJudge {
         self.sometimes.hit("read a log of the chat");
         let log: Vec<_> = log.split(',').filter(|text| !text.is_empty()).collect();
         self.check_log(context.step, &log)?;
-        let log = log.into_iter().map(str::to_owned).collect();
-        self.logs.insert(client.host, (context.step, log));
+        for (text, sent) in self
+            .last
+            .iter()
+            .filter(|(text, _)| !log.contains(&&***text))
+        {
+            let cause = self.recovery.why_not_recovered(*sent);
+            let Some(cause) = cause.or(self.recovery.why_not_answered(*sent, context.now)) else {
+                return Violation::unless(false, ARRIVAL, [context.step], || {
+                    let host = client.host;
+                    format!("server {host} has no {text:?}, though no fault was left")
+                });
+            };
+            self.sometimes.excuse(ARRIVAL, cause, context.now);
+        }
         Ok(())
     }
 
@@ -297,32 +321,13 @@ impl<M: Machine> LineObserver<M> for ChatJudge {
         context: &Context<'_, M>,
         event: &Event<'_, M::Event>,
     ) -> Result<(), Violation> {
-        match event {
-            Event::Started { who } if context.now < self.settled => {
-                self.up.insert(who.host);
+        self.recovery.observe(context.now, event);
+        if self.recovery.struck().iter().any(Change::corrupts_link) {
+            self.is_damaged = true;
+            for property in [INVENTED, ORDER, ARRIVAL] {
+                self.sometimes
+                    .waive(property, Cause::CORRUPTION, context.now);
             }
-            Event::Ended { who, .. } => {
-                self.up.remove(&who.host);
-            }
-            Event::Change { change } if change.corrupts_link() => {
-                self.is_damaged = true;
-                for property in [INVENTED, ORDER, ARRIVAL] {
-                    self.sometimes
-                        .waive(property, Cause::CORRUPTION, context.now);
-                }
-            }
-            Event::Over if !self.is_damaged => {
-                for (host, (step, log)) in &self.logs {
-                    for other in self.up.iter().filter(|_| self.up.contains(host)) {
-                        let text = format!("{other}.last");
-                        let due = self.sent.contains(&text);
-                        Violation::unless(log.contains(&text) || !due, ARRIVAL, [*step], || {
-                            format!("server {host} has no {text:?}, though no fault was left")
-                        })?;
-                    }
-                }
-            }
-            _ => {}
         }
         Ok(())
     }

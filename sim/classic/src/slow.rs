@@ -7,6 +7,7 @@ use chatroom_sim::generate::{MS, Profile};
 use chatroom_sim::names::Host;
 use chatroom_sim::plan::{Change, DiskFault, Plan};
 use chatroom_sim::random::Choice;
+use chatroom_sim::recovery::Recovery;
 
 /// The key of the plan note that selects the timeouts.
 pub const NOTE: &str = "times";
@@ -65,17 +66,25 @@ pub fn times(plan: &Plan) -> Times {
 pub fn allowance(plan: &Plan) -> Duration {
     let latency = plan.net.latency.as_micros();
     let latency = if latency > ORDINARY { latency } else { 0 };
-    let lasting = plan
-        .events
-        .iter()
-        .filter(|event| event.at >= plan.phases.heal);
-    let sync = lasting.map(|event| {
-        if let Change::Disk(_, DiskFault::Slow(by)) = event.change {
-            by.as_micros()
-        } else {
-            0
-        }
-    });
+    let sync = slow_disks(plan).map(|(_, by)| by.as_micros()).max();
     let suspicion = times(plan).suspicion.as_micros() - Times::default().suspicion.as_micros();
-    Duration::from_micros(20 * latency + 10 * sync.max().unwrap_or(0) + 2 * suspicion)
+    Duration::from_micros(20 * latency + 10 * sync.unwrap_or(0) + 2 * suspicion)
+}
+
+/// Returns the disks that stay slow, each with its delay.
+pub fn slow_disks(plan: &Plan) -> impl Iterator<Item = (Host, Duration)> {
+    plan.events.iter().filter_map(|event| match event.change {
+        Change::Disk(host, DiskFault::Slow(by)) if event.at >= plan.phases.heal => Some((host, by)),
+        _ => None,
+    })
+}
+
+/// Returns the observer for servers that need these times with fast links and disks.
+#[must_use]
+pub fn recovery(plan: &Plan, recovery_time: Duration, answer_time: Duration) -> Recovery {
+    let slow = allowance(plan);
+    let disks = slow_disks(plan).map(|(host, by)| Change::Disk(host, DiskFault::Slow(by)));
+    Recovery::new(plan, recovery_time + slow)
+        .answering_within(answer_time + slow)
+        .tolerating(disks.collect())
 }

@@ -26,6 +26,7 @@ pub fn warn_of_mistakes<P: Protocol>(config: &Config<P::Options>) {
 pub fn report_waivers(run: &Sometimes) {
     print_error(&waiver::describe(run.waivers()));
     warn_of_undecided(run.get(UNDECIDED));
+    warn_of_stalls(run.activity.stalled);
 }
 
 /// Returns why a run of `plan` without a violation is no pass, if it has not checked the property
@@ -74,6 +75,18 @@ pub fn warn_of_activity(weakened: u64, refusing: u64) {
              recovered\n\
              hint: to get a report, assert in `eventually` that `replies_after_recovery` are not \
              all refusals"
+        ));
+    }
+}
+
+/// Warns of the runs that [`Activity`](chatroom_sim::activity::Activity) counts as `stalled`.
+pub fn warn_of_stalls(count: u64) {
+    if count > 0 {
+        warn(format_args!(
+            "in {count} of the runs, a property of `eventually` did not hold until the final requests \
+             were sent\n\
+             hint: to get a report, set `recovers_when_idle(true)`. If the protocol relies on \
+             requests to recover, set it to false"
         ));
     }
 }

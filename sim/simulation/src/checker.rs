@@ -2,8 +2,8 @@
 
 use crate::advice::SAVED_PROPERTY;
 use crate::cluster::{self, Cluster, Version};
-use crate::liveness::Liveness;
 use crate::simulation::{Assertion, Simulation, Situation};
+use crate::unanswered::Unanswered;
 use chatroom_core::{Node, NodeEvent, Protocol};
 use chatroom_machine::{Instant, Machine};
 use chatroom_sim::linearizability::{Linearizability, Model};
@@ -11,9 +11,11 @@ use chatroom_sim::lines::{ByLine, LineObserver};
 use chatroom_sim::names::{Client, Host};
 use chatroom_sim::observer::{Context, DiskEvent, Event, Observer, Violation};
 use chatroom_sim::plan::{Change, DiskFault, Plan};
+use chatroom_sim::recovery::Recovery;
 use chatroom_sim::sometimes::Sometimes;
 use chatroom_sim::waiver::{Cause, PROTOCOL};
 use chatroom_sim::wire::is_upkeep;
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -38,7 +40,14 @@ pub struct Checker<P: Protocol> {
     eventually: Vec<Assertion<P>>,
     checks: Vec<Box<dyn Check<P>>>,
     lines: ByLine<Lines>,
-    liveness: Liveness,
+    recovery: Recovery,
+    unanswered: Unanswered,
+    /// When replies begin to count as after the recovery, at the earliest. Protocols may refuse
+    /// requests under the load that ends with the heal.
+    unloaded: Instant,
+    recovers_when_idle: Option<bool>,
+    /// Whether a liveness property was false when it was due, before further requests.
+    has_stalled: bool,
     was_liveness_checked: bool,
     /// What had been answered when the servers had to have recovered.
     at_recovery: Option<Answers>,
@@ -77,7 +86,16 @@ impl<P: Protocol> Checker<P> {
             eventually: simulation.eventually.clone(),
             checks: simulation.checks.iter().map(|new| new(plan)).collect(),
             lines: ByLine::default(),
-            liveness: Liveness::new(plan, simulation.recovery_time),
+            recovery: Recovery::new(plan, simulation.recovery_time)
+                .answering_within(simulation.recovery_time)
+                .needing(simulation.faults.needed_servers(plan.hosts)),
+            unanswered: Unanswered::new(plan.phases.heal),
+            unloaded: plan.phases.heal + simulation.recovery_time,
+            // Only a panic that unwinds can be a mere warning.
+            recovers_when_idle: simulation
+                .recovers_when_idle
+                .or(cfg!(panic = "abort").then_some(false)),
+            has_stalled: false,
             was_liveness_checked: false,
             at_recovery: None,
             has_only_refused: false,
@@ -96,6 +114,7 @@ impl<P: Protocol> Checker<P> {
             cases.merge(&check.coverage());
         }
         cases.activity.refusing = self.has_only_refused.into();
+        cases.activity.stalled = self.has_stalled.into();
         if !self.eventually.is_empty() {
             cases.expect(LIVENESS_CHECKED);
             cases.add(LIVENESS_CHECKED, self.was_liveness_checked.into());
@@ -107,7 +126,6 @@ impl<P: Protocol> Checker<P> {
     fn beyond_fault_model(&self, change: &Change) -> Option<Cause> {
         use DiskFault::{CutFile, Flip, Lose, LoseFile, Restore};
         match change {
-            Change::Disk(..) if P::VOLUMES.is_empty() => None,
             Change::Disk(_, Restore | Flip(_) | CutFile(_) | LoseFile(_)) => {
                 Some(Cause::DAMAGED_FILES)
             }
@@ -128,12 +146,12 @@ impl<P: Protocol> Checker<P> {
     fn check_states(
         &mut self,
         context: &Context<'_, Node<P>>,
-        is_over: bool,
+        moment: Moment,
     ) -> Result<(), Violation> {
-        if !is_over && self.always.is_empty() && self.unreached.is_empty() {
+        if moment == Moment::Any && self.always.is_empty() && self.unreached.is_empty() {
             return Ok(());
         }
-        let at_end = is_over.then(|| self.answers());
+        let at_end = (moment == Moment::End).then(|| self.answers());
         let Lines { requests, replies } = self.lines.observer();
         let recovered = self.at_recovery.map_or(replies.len(), |then| then.lines);
         let cluster = Cluster {
@@ -142,40 +160,82 @@ impl<P: Protocol> Checker<P> {
             requests,
             replies,
             replies_after_recovery: &replies[recovered..],
-            unanswered: self.liveness.unanswered(),
+            unanswered: self.unanswered.count(),
+            waived: Cell::new(None),
         };
         let version = Some(Version::of(&cluster, context));
         if std::mem::replace(&mut self.checked, version) != version {
             for (name, check) in &self.always {
                 Violation::unless_panics(name, self.last_activity, || check(&cluster))?;
+                if let Some(cause) = cluster.waived.take() {
+                    self.cases.excuse(name, cause, context.now);
+                }
             }
             for (name, holds) in &self.unreached {
                 let count = || self.cases.add(name, holds(&cluster).into());
                 Violation::unless_panics(name, self.last_activity, count)?;
+                cluster.waived.take();
             }
             self.unreached.retain(|(name, _)| self.cases.get(name) == 0);
         }
-        if !is_over {
+        if moment == Moment::Any {
             return Ok(());
         }
-        let lacks_majority = cluster.servers().count() <= cluster.size() / 2;
-        let cause = self.liveness.why_not_due(context.now);
-        if let Some(cause) = cause.or(lacks_majority.then_some(Cause::TOO_FEW_SERVERS)) {
-            for (name, _) in &self.eventually {
-                self.cases.waive(name, cause, context.now);
+        let steps = self.last_events.values().copied().chain([context.step]);
+        let evaluate = |(name, check): &Assertion<P>| {
+            Violation::unless_panics(name, steps.clone(), || check(&cluster))
+        };
+        if moment == Moment::Idle {
+            let result = self.eventually.iter().try_for_each(evaluate);
+            if self.recovers_when_idle == Some(true) {
+                return result;
             }
+            self.has_stalled |= result.is_err();
             return Ok(());
         }
-        self.was_liveness_checked = true;
-        if let Some((then, now)) = self.at_recovery.zip(at_end) {
+        let why_not_due = self.recovery.why_not_due(context.now);
+        if let Some((then, now)) = self
+            .at_recovery
+            .zip(at_end)
+            .filter(|_| why_not_due.is_none())
+        {
             self.has_only_refused = now.completed == then.completed && now.refused > then.refused;
         }
-        for (name, check) in &self.eventually {
-            let steps = self.last_events.values().copied().chain([context.step]);
-            Violation::unless_panics(name, steps, || check(&cluster))?;
+        for property in &self.eventually {
+            if why_not_due.is_none() {
+                evaluate(property)?;
+            }
+            match why_not_due.or(cluster.waived.take()) {
+                Some(cause) => self.cases.waive(property.0, cause, context.now),
+                None => self.was_liveness_checked = true,
+            }
         }
         Ok(())
     }
+
+    /// Follows the recovery, and notes from when on replies and connections count as after it.
+    fn follow_recovery<E>(&mut self, now: Instant, event: &Event<'_, E>) {
+        self.recovery.observe(now, event);
+        let has_restarted = matches!(event, Event::Started { .. } | Event::Ended { .. });
+        if has_restarted || !self.recovery.struck().is_empty() {
+            self.unanswered.clear();
+        }
+        self.unanswered.observe(now, event);
+        if now < self.unloaded || self.recovery.why_not_recovered(now).is_some() {
+            self.at_recovery = None;
+        } else if self.at_recovery.is_none() {
+            self.at_recovery = Some(self.answers());
+        }
+    }
+}
+
+/// When the servers' states are checked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Moment {
+    Any,
+    /// The servers must have recovered, and a request is about to reach them.
+    Idle,
+    End,
 }
 
 impl<P: Protocol> Observer<Node<P>> for Checker<P> {
@@ -187,20 +247,20 @@ impl<P: Protocol> Observer<Node<P>> for Checker<P> {
         if self.is_waived {
             return Ok(());
         }
-        if let Event::Change { change } = event
-            && let Some(cause) = self.beyond_fault_model(change)
+        if matches!(event, Event::ClientSent { .. })
+            && self.recovers_when_idle != Some(false)
+            && self.recovery.why_not_due(context.now).is_none()
         {
+            self.check_states(context, Moment::Idle)?;
+        }
+        self.follow_recovery(context.now, event);
+        let mut faults = self.recovery.struck().iter();
+        if let Some(cause) = faults.find_map(|fault| self.beyond_fault_model(fault)) {
             self.is_waived = true;
             self.cases.waive(PROTOCOL, cause, context.now);
             // The fault explains nothing that came before it.
             let mut checks = self.checks.iter_mut();
             return checks.try_for_each(|check| check.check_so_far(context));
-        }
-        self.liveness.observe(context.now, event);
-        if !self.liveness.has_recovered(context.now) {
-            self.at_recovery = None;
-        } else if self.at_recovery.is_none() {
-            self.at_recovery = Some(self.answers());
         }
         for check in &mut self.checks {
             check.observe(context, event)?;
@@ -217,8 +277,10 @@ impl<P: Protocol> Observer<Node<P>> for Checker<P> {
         if matches!(event, Event::Emitted { .. } | Event::Sent { .. }) && !is_heartbeat(event) {
             self.last_activity = Some(context.step);
         }
-        if !may_show_partial_state(event) {
-            self.check_states(context, matches!(event, Event::Over))?;
+        if matches!(event, Event::Over) {
+            self.check_states(context, Moment::End)?;
+        } else if !may_show_partial_state(event) {
+            self.check_states(context, Moment::Any)?;
         }
         if matches!(event, Event::Received { .. } | Event::Disk { .. }) && !is_heartbeat(event) {
             self.last_activity = Some(context.step);

@@ -3,6 +3,8 @@
 use chatroom_core::{Node, Protocol};
 use chatroom_sim::names::Host;
 use chatroom_sim::observer::Context;
+use chatroom_sim::waiver::Cause;
+use std::cell::Cell;
 
 /// The servers and clients at one moment of a simulated run.
 pub struct Cluster<'a, P: Protocol> {
@@ -12,6 +14,8 @@ pub struct Cluster<'a, P: Protocol> {
     pub(crate) replies: &'a [String],
     pub(crate) replies_after_recovery: &'a [String],
     pub(crate) unanswered: usize,
+    /// Why the property that is being evaluated has checked nothing.
+    pub(crate) waived: Cell<Option<Cause>>,
 }
 
 impl<'a, P: Protocol> Cluster<'a, P> {
@@ -56,6 +60,13 @@ impl<'a, P: Protocol> Cluster<'a, P> {
     #[must_use]
     pub const fn unanswered(&self) -> usize {
         self.unanswered
+    }
+
+    /// Records that the calling property returns without having checked anything, so that the run
+    /// does not count as checked. `cause` is a clause that can follow "because", such as "the
+    /// witness was down".
+    pub fn waive(&self, cause: &'static str) {
+        self.waived.set(Some(Cause::new(cause)));
     }
 }
 

@@ -19,12 +19,12 @@ pub mod advice;
 mod checker;
 mod cluster;
 mod conflicts;
-mod liveness;
 mod settings;
 mod simulation;
 mod testing;
 #[cfg(test)]
 mod tests;
+mod unanswered;
 mod workload;
 
 pub use checker::Checker;

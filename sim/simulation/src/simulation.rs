@@ -39,11 +39,17 @@ type NewCheck<P> = Arc<dyn Fn(&Plan) -> Box<dyn Check<P>> + Send + Sync>;
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct FaultModel {
     pub(crate) most_down: Option<u16>,
+    /// How many servers progress needs, if not a majority.
+    needed: Option<u16>,
     pub(crate) lost_disks: u8,
     pub(crate) has_unreliable_messages: bool,
 }
 
 impl FaultModel {
+    pub(crate) fn needed_servers(self, hosts: u16) -> u16 {
+        self.needed.map_or(hosts / 2 + 1, |count| count.min(hosts))
+    }
+
     /// Rejects a plan in which too many servers are down because they never start, as the shrinker
     /// might make one. The engine keeps later faults within the limit.
     fn check_starts(self, plan: &Plan) -> Result<(), PlanError> {
@@ -87,6 +93,8 @@ pub struct Simulation<P: Protocol> {
     pub(crate) budget: Budget,
     pub(crate) servers: Option<u16>,
     pub(crate) recovery_time: Duration,
+    /// Whether servers recover without requests, if the user has said so.
+    pub(crate) recovers_when_idle: Option<bool>,
     pub(crate) faults: FaultModel,
     /// Whether faults may strike during the warm-up, if the user has said so.
     early_faults: Option<bool>,
@@ -125,6 +133,7 @@ impl<P: Protocol + 'static> Simulation<P> {
             budget: Budget::default(),
             servers: None,
             recovery_time: RECOVERY_TIME,
+            recovers_when_idle: None,
             faults: FaultModel::default(),
             early_faults: None,
             model: None,
@@ -164,6 +173,19 @@ impl<P: Protocol + 'static> Simulation<P> {
     /// servers do not count, and a server stops counting as soon as it restarts.
     pub fn at_most_down(mut self, count: u16) -> Self {
         self.faults.most_down = Some(count);
+        self
+    }
+
+    /// Sets how many servers must be running for the properties of [`eventually`](Self::eventually)
+    /// to be checked. The default is a majority; a primary with backups, a chain or a CRDT needs only
+    /// one. Some runs leave the other servers down for good, within [`at_most_down`](Self::at_most_down).
+    /// A grid with fewer than `count` servers needs all of them.
+    ///
+    /// # Panics
+    /// If `count` is 0.
+    pub fn progresses_with(mut self, count: u16) -> Self {
+        assert!(count > 0, "progress with 0 servers: expected at least 1");
+        self.faults.needed = Some(count);
         self
     }
 
@@ -263,6 +285,17 @@ impl<P: Protocol + 'static> Simulation<P> {
         self
     }
 
+    /// Sets whether servers must recover without the help of new requests.
+    ///
+    /// A run ends with requests to every server, and those may repair a server that would otherwise
+    /// have stayed behind for ever. So the properties of [`eventually`](Self::eventually) are also
+    /// evaluated before such requests. By default a sweep warns if they do not hold then. With `true`
+    /// that is a violation. `false` suits a protocol that relies on requests, as read repair does.
+    pub fn recovers_when_idle(mut self, is_required: bool) -> Self {
+        self.recovers_when_idle = Some(is_required);
+        self
+    }
+
     /// Adds a safety property of the servers' states, which is checked whenever the [`Cluster`] may
     /// have changed. A server counts as running once it has recovered its records and
     /// [started](Protocol::start).
@@ -279,8 +312,8 @@ impl<P: Protocol + 'static> Simulation<P> {
     /// Adds a liveness property, which is checked at the end of a run.
     ///
     /// The property is checked only if the [recovery time](Self::recovery_time) has passed since
-    /// the last fault, start and request, and a majority of the servers is running. A protocol that
-    /// needs more servers should return early from `check` if [some are down](Cluster::servers).
+    /// the last fault, start and request, and [enough servers](Self::progresses_with) are running.
+    /// If `check` returns early for another reason, it should [record that](Cluster::waive).
     pub fn eventually(
         mut self,
         name: &'static str,
@@ -478,6 +511,7 @@ impl<P: Protocol> Clone for Simulation<P> {
             budget: self.budget,
             servers: self.servers,
             recovery_time: self.recovery_time,
+            recovers_when_idle: self.recovers_when_idle,
             faults: self.faults,
             early_faults: self.early_faults,
             model: self.model.clone(),

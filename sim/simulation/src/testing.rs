@@ -2,7 +2,8 @@
 
 use crate::Simulation;
 use crate::advice::{
-    print_error, report_waivers, skipped_purpose, warn, warn_of_activity, warn_of_undecided,
+    print_error, report_waivers, skipped_purpose, warn, warn_of_activity, warn_of_stalls,
+    warn_of_undecided,
 };
 use chatroom_core::Protocol;
 use chatroom_sim::failure::Failure;
@@ -105,6 +106,7 @@ impl<P: Protocol + 'static> Simulation<P> {
         if report.first.is_none() {
             print_error(&report.waivers.describe(report.seeds));
             warn_of_undecided(report.sometimes.get(UNDECIDED));
+            warn_of_stalls(report.sometimes.activity.stalled);
         }
         report
     }

@@ -1,4 +1,5 @@
 mod faults;
+mod recovery;
 mod reports;
 mod search;
 mod waivers;

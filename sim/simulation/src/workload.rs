@@ -110,6 +110,10 @@ impl Commands for Workload<'_> {
         self.faults.most_down
     }
 
+    fn needed_servers(&self, hosts: u16) -> u16 {
+        self.faults.needed_servers(hosts)
+    }
+
     fn tolerates_unreliable_messages(&self) -> bool {
         self.faults.has_unreliable_messages
     }

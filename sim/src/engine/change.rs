@@ -191,6 +191,7 @@ impl Run<'_> {
     /// Ends all lasting faults of the network and the disks, clock drift and the lack of
     /// descriptors, and resumes paused hosts.
     fn heal(&mut self) -> Flow {
+        self.net = self.plan.repaired_net().unwrap_or(self.net);
         for direction in &mut self.directions {
             direction.cut = false;
             direction.clogged = false;

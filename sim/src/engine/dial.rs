@@ -53,7 +53,7 @@ impl Run<'_> {
         let own = self
             .direction(link, side)
             .map_or(0, |direction| direction.buffer);
-        let bytes = if own == 0 { self.plan.net.buffer } else { own };
+        let bytes = if own == 0 { self.net.buffer } else { own };
         bytes as usize
     }
 
@@ -172,7 +172,7 @@ impl Run<'_> {
         let connects = self
             .direction(link, 0)
             .map_or(Connects::Work, |direction| direction.connects);
-        let net = &self.plan.net;
+        let net = &self.net;
         let full = self.hosts[host].listener(listener).queue.len() >= net.backlog as usize;
         let up = self.hosts[host].up;
         let silent = self.hosts[host].silent || connects == Connects::Hang || (up && full);

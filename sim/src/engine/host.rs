@@ -461,7 +461,7 @@ impl Run<'_> {
         }
         state.timer_at = at;
         state.timer_stamp = state.timer_stamp.wrapping_add(1);
-        let late = self.plan.net.timer_late.as_micros();
+        let late = self.net.timer_late.as_micros();
         let late = if late == 0 {
             0
         } else {

@@ -27,7 +27,7 @@ use crate::names::Host;
 use crate::net::direction::DirectionState;
 use crate::net::link::Link;
 use crate::observer::{Event, Observer, Violation};
-use crate::plan::{Change, Direction, Plan};
+use crate::plan::{Change, Direction, Net, Plan};
 use crate::random::Choice;
 use crate::sometimes::Sometimes;
 use crate::sweep::watch::Pulse;
@@ -399,6 +399,8 @@ impl<'a, O: 'a> Engine<'a, O> {
 struct Run<'a> {
     world: &'a dyn AnyWorld,
     plan: &'a Plan,
+    /// The plan's settings, until a heal repairs them.
+    net: Net,
     /// The indices of the plan's changes, in chronological order.
     order: Vec<u32>,
     /// The number of changes applied so far.
@@ -457,6 +459,7 @@ impl<'a> Run<'a> {
         let mut engine = Self {
             world,
             plan,
+            net: plan.net,
             order,
             done: 0,
             change_at: 0,
@@ -714,7 +717,7 @@ impl<'a> Run<'a> {
 
     /// Returns when something that a side sends now arrives, according to `choice`.
     fn flight(&self, link: usize, side: usize, choice: Choice) -> u64 {
-        let net = &self.plan.net;
+        let net = &self.net;
         let (latency, jitter) = match self.direction(link, side) {
             Some(direction) => (net.latency.as_micros() + direction.lag, net.jitter),
             None => (net.client_latency.as_micros(), net.client_jitter),

@@ -51,7 +51,7 @@ impl Run<'_> {
             }
             let choice = pipe.draw();
             let mut count = pending.len();
-            let short = choice.at(SHORT).chance(self.plan.net.short_write);
+            let short = choice.at(SHORT).chance(self.net.short_write);
             if short {
                 let part = choice.at(SHORT_BY).between(1, count as u64);
                 count = usize::try_from(part).unwrap_or(count);
@@ -97,7 +97,7 @@ impl Run<'_> {
             return;
         }
         let mut chunks = 1;
-        if choice.at(SPLIT).chance(self.plan.net.split) {
+        if choice.at(SPLIT).chance(self.net.split) {
             chunks = choice.at(CHUNKS).between(2, 4);
         }
         let damage = self
@@ -144,7 +144,7 @@ impl Run<'_> {
 
     /// Retransmits what a cut held back.
     pub(super) fn retransmit(&mut self, link: usize, side: usize) {
-        let resend = self.plan.net.resend.as_micros();
+        let resend = self.net.resend.as_micros();
         let now = self.now;
         let pipe = &mut self.links[link].pipes[side];
         if pipe.next_at().is_some() && !pipe.armed {
@@ -199,7 +199,7 @@ impl Run<'_> {
     pub(super) fn receive(&mut self, host: usize, slot: Slot) -> Flow {
         let Slot { conn, link, side } = slot;
         let serial = self.links[link].serial;
-        let limit = self.plan.net.read as usize;
+        let limit = self.net.read as usize;
         loop {
             let held = &self.links[link];
             if held.sides[side].state != State::Live

@@ -7,10 +7,12 @@ use crate::random::Choice;
 
 impl<C: Commands> PlanBuilder<'_, C> {
     /// Adds lost disks and damaged files to some of the plans with crashes.
-    pub(super) fn add_data_loss(&mut self) {
+    /// Returns whether it did.
+    pub(super) fn add_data_loss(&mut self) -> bool {
         if !self.families.crash {
-            return;
+            return false;
         }
+        let known = self.plan.events.len();
         let choice = self.choice.on("lost disks");
         let most = self.commands.tolerated_disk_losses();
         if most > 0 && choice.chance(200) {
@@ -23,6 +25,7 @@ impl<C: Commands> PlanBuilder<'_, C> {
         if self.commands.tolerates_damaged_files() && self.plan.hosts >= 3 && choice.chance(100) {
             self.damage_files(choice);
         }
+        self.plan.events.len() > known
     }
 
     fn lose_disk(&mut self, choice: Choice) {

@@ -2,7 +2,7 @@
 //! links, limits and recovery, but leaves a cluster little time for progress.
 
 use super::faults::crash;
-use super::{Commands, MS, PlanBuilder};
+use super::{Commands, MS, PlanBuilder, REVIVAL};
 use crate::names::Host;
 use crate::plan::{Change, Connects, Direction};
 use crate::random::Choice;
@@ -112,10 +112,12 @@ impl<C: Commands> PlanBuilder<'_, C> {
                 1 => choice.on("wait").between(20 * MS, 400 * MS),
                 _ => choice.on("wait").between(400 * MS, 2_000 * MS),
             };
-            self.push(at + wait, Change::Start(host));
+            // A later start would leave the servers too little time to recover.
+            let back = (at + wait).min(self.heal + REVIVAL);
+            self.push(back, Change::Start(host));
             // `connect_clients` covers the starts before the heal.
-            if at + wait >= self.heal {
-                self.open(host, 0, at + wait);
+            if back >= self.heal {
+                self.open(host, 0, back);
             }
         }
     }

@@ -258,6 +258,7 @@ pub fn add_disk_faults(plan: &mut Plan, host: Host, families: DiskFamilies, choi
                 // A power cut clears the cache, and shows what the failed sync did not write.
                 if families.power_cuts {
                     let cut = again + Duration::from_micros(choice.on("cut").between(1, 300_000));
+                    let cut = cut.min(plan.phases.heal);
                     plan.push(cut, disk(DiskFault::PowerCut));
                     plan.push(cut + Duration::from_millis(10), Change::Start(host));
                 }

@@ -1,6 +1,6 @@
 //! The limits on a plan, and the error type for invalid plans.
 
-use super::{Change, Direction, DiskFault, Plan, ScheduledChange, excerpt};
+use super::{Change, Direction, DiskFault, Net, Plan, ScheduledChange, excerpt};
 use crate::generate::{Profile, TRIAL_RUN_NOTE};
 use crate::names::Host;
 use std::fmt;
@@ -35,9 +35,12 @@ pub(crate) const MOST_DOWN_NOTE: &str = "most-down";
 pub(crate) const SPLIT_BATCHES_NOTE: &str = "split-batches";
 /// The key of the note that sets [`Plan::clogs_pass_dials`].
 const CLOGS_PASS_DIALS_NOTE: &str = "clogs-pass-dials";
-pub(super) const NUMERIC_NOTES: [&str; 5] = [
+/// The key of the note that sets [`Plan::repaired_net`].
+pub(crate) const HEAL_NET_NOTE: &str = "heal-repairs-net";
+pub(super) const NUMERIC_NOTES: [&str; 6] = [
     CLOGS_PASS_DIALS_NOTE,
     FLOOD_LIMIT_NOTE,
+    HEAL_NET_NOTE,
     INVARIANT_INTERVAL_NOTE,
     MOST_DOWN_NOTE,
     SPLIT_BATCHES_NOTE,
@@ -131,6 +134,12 @@ impl Plan {
     pub(crate) fn clogs_pass_dials(&self) -> bool {
         self.number(CLOGS_PASS_DIALS_NOTE)
             .is_some_and(|is_on| is_on > 0)
+    }
+
+    /// Returns the settings that the first heal gives the network, if it changes any.
+    pub(crate) fn repaired_net(&self) -> Option<Net> {
+        let is_wanted = self.number(HEAL_NET_NOTE).is_some_and(|is_on| is_on > 0);
+        self.net.repaired().filter(|_| is_wanted)
     }
 
     /// Checks everything but the single events. `line_of` gives the line of a setting, for errors.

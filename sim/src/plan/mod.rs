@@ -10,7 +10,8 @@ mod text;
 
 pub use disk::{DiskFamilies, DiskFault, add_disk_faults, add_old_disk};
 pub(crate) use limits::{
-    FLOOD_LIMIT_NOTE, INVARIANT_INTERVAL_NOTE, MOST_DOWN_NOTE, SAVED_FOR_NOTE, SPLIT_BATCHES_NOTE,
+    FLOOD_LIMIT_NOTE, HEAL_NET_NOTE, INVARIANT_INTERVAL_NOTE, MOST_DOWN_NOTE, SAVED_FOR_NOTE,
+    SPLIT_BATCHES_NOTE,
 };
 pub use limits::{
     MAX_DRIFT, MAX_EVENTS, MAX_HOSTS, MAX_MOMENT, MAX_NOTE, MAX_NOTES, MAX_SAY, MAX_TEXT,
@@ -44,8 +45,9 @@ pub struct Plan {
     /// value is the rest of the line. The engine itself reads only `recall` (which replies contain
     /// ids that clients send back), `flood-limit` (how much work servers may do beyond what the
     /// plan explains), `invariant-interval` (how often the servers' state is checked), `most-down`
-    /// (how many servers may be down at once) and `split-batches` (how many of 1000 crashes fall
-    /// between the records of a write).
+    /// (how many servers may be down at once), `split-batches` (how many of 1000 crashes fall
+    /// between the records of a write) and `heal-repairs-net` (whether a heal also ends the settings
+    /// of [`Net`] that limit throughput).
     pub notes: BTreeMap<String, String>,
     /// The changes. Changes with the same time are applied in list order.
     pub events: Vec<ScheduledChange>,
@@ -231,6 +233,22 @@ impl Default for Net {
             timer_late: Duration::ZERO,
             backlog: 128,
         }
+    }
+}
+
+impl Net {
+    /// Returns these settings without those that limit throughput, if there are any. Split writes
+    /// and short reads cost no time beyond the jitter.
+    pub(crate) fn repaired(self) -> Option<Self> {
+        let plain = Self::default();
+        let repaired = Self {
+            buffer: self.buffer.max(plain.buffer),
+            backlog: self.backlog.max(plain.backlog),
+            short_write: plain.short_write,
+            timer_late: plain.timer_late,
+            ..self
+        };
+        (repaired != self).then_some(repaired)
     }
 }
 

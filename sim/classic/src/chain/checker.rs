@@ -1,9 +1,7 @@
 //! The checker for chain replication. Only [`PROGRESS`] must hold under network faults. The other
 //! properties are checked for as long as servers only crash, stop and restart.
-//!
-//! A plan's *heal* is the time at which its faults end.
 
-use crate::causes::BEYOND_CRASHES;
+use crate::causes::{BEYOND_CRASHES, STATE_LOST};
 use crate::kv::{Call, Operation, check_key};
 use chatroom_chain::{Broken, Chain, ChainEvent, Update};
 use chatroom_core::{Node, NodeEvent};
@@ -12,6 +10,7 @@ use chatroom_sim::lines::LineObserver;
 use chatroom_sim::names::{Client, Host};
 use chatroom_sim::observer::{Context, Event, Violation};
 use chatroom_sim::plan::{Change, Plan};
+use chatroom_sim::recovery::Recovery;
 use chatroom_sim::sometimes::Sometimes;
 use chatroom_sim::waiver::Cause;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -72,23 +71,20 @@ struct Request {
     call: Option<(String, usize)>,
 }
 
-/// Returns the removal of a song at the start of a new chain.
-fn removal(step: u64) -> Call {
+/// Returns the URL of a song after these updates.
+fn url_after<'a>(updates: &'a [Update], song: &str) -> &'a str {
+    let last = updates.iter().rfind(|update| *update.song == *song);
+    last.and_then(|update| update.url.as_deref())
+        .unwrap_or(NO_URL)
+}
+
+/// Returns the operation that gives a song its first URL in a new chain.
+fn reset(step: u64, url: &str) -> Call {
     Call {
-        operation: Operation::Put(NO_URL.into()),
+        operation: Operation::Put(url.into()),
         called: step,
         returned: Some((step, "ok".into())),
     }
-}
-
-/// Returns whether `change` begins or ends a fault outside the fail-stop model of chain
-/// replication.
-fn is_beyond_crashes(change: &Change) -> bool {
-    let is_crash = matches!(
-        change,
-        Change::Start(_) | Change::Kill(..) | Change::Stop(_) | Change::Heal
-    );
-    !is_crash && change.client().is_none()
 }
 
 /// The checker for chain replication: observes a run, and checks its safety and progress.
@@ -96,20 +92,21 @@ fn is_beyond_crashes(change: &Change) -> bool {
 pub struct Judge {
     /// Whether servers have only crashed, stopped and restarted so far.
     crashes_only: bool,
-    heal: Instant,
-    /// Why the chain need not be repaired by the end of the run, if it need not.
+    recovery: Recovery,
+    /// Why no time would repair the chain, if links have done more than TCP allows.
     stays_broken: Option<Cause>,
     replicas: BTreeMap<Host, Replica>,
     /// The longest history that was stable since the chain was started.
     stable: Vec<Update>,
+    /// The server that has founded a chain and not yet reported its history, with the stable
+    /// history of the previous chain.
+    founder: Option<(Host, Vec<Update>)>,
     unanswered: BTreeMap<Client, VecDeque<Request>>,
     /// The operations on each song, as clients saw them.
     calls: BTreeMap<String, Vec<Call>>,
     /// Clients that asked for a snapshot, whose reply can't be told from snapshots that come
     /// unasked.
     unchecked: BTreeSet<Client>,
-    last_fault: Instant,
-    last_request: Instant,
     sometimes: Sometimes,
 }
 
@@ -117,26 +114,23 @@ impl Judge {
     /// Creates a checker for a run of this plan.
     #[must_use]
     pub fn new(plan: &Plan) -> Self {
-        let changes = plan.events.iter().map(|event| &event.change);
-        let crashes_only = !changes.clone().any(is_beyond_crashes);
         let mut sometimes = Sometimes::new();
-        let kills = changes
-            .clone()
-            .any(|change| matches!(change, Change::Kill(..)));
-        if crashes_only && kills {
+        let mut changes = plan.events.iter().map(|event| &event.change);
+        if changes.any(|change| matches!(change, Change::Kill(..))) {
             CASES.into_iter().for_each(|case| sometimes.expect(case));
         }
         Self {
             crashes_only: true,
-            heal: plan.phases.heal,
+            recovery: Recovery::new(plan, REPAIR)
+                .answering_within(ANSWER)
+                .needing(1),
             stays_broken: None,
             replicas: BTreeMap::new(),
             stable: Vec::new(),
+            founder: None,
             unanswered: BTreeMap::new(),
             calls: BTreeMap::new(),
             unchecked: BTreeSet::new(),
-            last_fault: Instant::ZERO,
-            last_request: Instant::ZERO,
             sometimes,
         }
     }
@@ -152,7 +146,13 @@ impl Judge {
             .filter(|(_, replica)| replica.is_complete)
     }
 
-    fn emitted(&mut self, step: u64, host: Host, event: &ChainEvent) -> Result<(), Violation> {
+    fn emitted(
+        &mut self,
+        step: u64,
+        now: Instant,
+        host: Host,
+        event: &ChainEvent,
+    ) -> Result<(), Violation> {
         let replica = self.replicas.entry(host).or_default();
         match event {
             ChainEvent::Founded => return self.founded(step, host),
@@ -163,6 +163,9 @@ impl Judge {
                 replica.is_complete = true;
                 self.sometimes
                     .add("copied a history", (!replica.history.is_empty()).into());
+                if let Some((_, lost)) = self.founder.take_if(|(founder, _)| *founder == host) {
+                    self.begin_history(step, now, host, &lost);
+                }
                 return self.check_propagation(step);
             }
             ChainEvent::Stable(count) => {
@@ -186,15 +189,24 @@ impl Judge {
             "lost all complete replicas",
             (!self.stable.is_empty()).into(),
         );
-        self.stable.clear();
-        for calls in self.calls.values_mut() {
-            calls.push(removal(step));
-        }
+        self.founder = Some((host, std::mem::take(&mut self.stable)));
         self.unanswered
             .values_mut()
             .flatten()
             .for_each(|request| request.stable = 0);
         Ok(())
+    }
+
+    /// Continues with the updates that the founder of a chain has kept from an earlier one.
+    fn begin_history(&mut self, step: u64, now: Instant, founder: Host, previous: &[Update]) {
+        let kept = &self.replicas[&founder].history;
+        if kept.starts_with(previous) {
+            return;
+        }
+        self.sometimes.excuse(LINEARIZABLE, STATE_LOST, now);
+        for (song, calls) in &mut self.calls {
+            calls.push(reset(step, url_after(kept, song)));
+        }
     }
 
     fn check_propagation(&self, step: u64) -> Result<(), Violation> {
@@ -235,7 +247,7 @@ impl Judge {
             _ => return None,
         };
         let calls = self.calls.entry(song.into());
-        let calls = calls.or_insert_with(|| vec![removal(0)]);
+        let calls = calls.or_insert_with(|| vec![reset(0, NO_URL)]);
         calls.push(Call::unanswered(operation, step));
         Some((song.into(), calls.len() - 1))
     }
@@ -262,18 +274,9 @@ impl Judge {
         } else if let Some(url) = reply.strip_prefix("resp ") {
             self.sometimes.hit("answered a query");
             self.complete_call(step, request, format!("value {url}"));
-            let song = line.strip_prefix("get ");
-            let url_after = |count: usize| {
-                let last = self.stable[..count]
-                    .iter()
-                    .rfind(|update| Some(&*update.song) == song);
-                last.and_then(|update| update.url.as_deref())
-                    .unwrap_or(NO_URL)
-            };
-            (
-                (*stable..=self.stable.len()).any(|count| url_after(count) == url),
-                LINEARIZABLE,
-            )
+            let song = line.strip_prefix("get ").unwrap_or_default();
+            let explains = |count| url_after(&self.stable[..count], song) == url;
+            ((*stable..=self.stable.len()).any(explains), LINEARIZABLE)
         } else {
             return Ok(());
         };
@@ -282,20 +285,21 @@ impl Judge {
         })
     }
 
-    fn changed(&mut self, now: Instant, change: &Change) -> Result<(), Violation> {
-        if !is_beyond_crashes(change) {
-            return Ok(());
-        }
-        self.last_fault = self.last_fault.max(self.heal);
-        if change.corrupts_link() {
+    /// Stops the checks of safety once a fault is outside the fail-stop model of chain replication.
+    fn follow_faults(&mut self, now: Instant) -> Result<(), Violation> {
+        let faults = self.recovery.struck();
+        if faults.iter().any(Change::corrupts_link) {
             self.stays_broken = Some(Cause::CORRUPTION);
-        } else if let Change::Damage(_, 1..) = change {
+        } else if faults
+            .iter()
+            .any(|fault| matches!(fault, Change::Damage(..)))
+        {
             // Nothing repeats a message that a standing session has lost.
             self.stays_broken.get_or_insert(BEYOND_CRASHES);
-        } else if now >= self.heal
-            && matches!(change, Change::Cut(_) | Change::Clog(_) | Change::Pause(_))
-        {
-            self.stays_broken.get_or_insert(Cause::LASTING_FAULT);
+        }
+        let is_tolerated = |fault| matches!(fault, &Change::Stop(_) | &Change::StopReading(..));
+        if faults.iter().all(is_tolerated) {
+            return Ok(());
         }
         // The fault explains no reply that came before it.
         self.check_replies(now)?;
@@ -316,8 +320,7 @@ impl Judge {
     }
 
     fn check_end(&mut self, now: Instant, step: u64) -> Result<(), Violation> {
-        let is_early = now < self.last_fault + REPAIR || now < self.last_request + ANSWER;
-        if let Some(cause) = self.stays_broken.or(is_early.then_some(Cause::EARLY_END)) {
+        if let Some(cause) = self.stays_broken.or(self.recovery.why_not_due(now)) {
             self.sometimes.waive(PROGRESS, cause, now);
             return Ok(());
         }
@@ -366,15 +369,19 @@ impl LineObserver<Server> for Judge {
     ) -> Result<(), Violation> {
         let line = String::from_utf8_lossy(line);
         let line = line.split_ascii_whitespace().collect::<Vec<_>>().join(" ");
-        self.last_request = context.now;
         let call = self.add_call(context.step, &line);
         if line == "snapshot" {
             self.unchecked.insert(client);
-            for property in [ACKNOWLEDGED, LINEARIZABLE] {
-                self.sometimes
-                    .excuse(property, AMBIGUOUS_REPLIES, context.now);
+        }
+        if self.unchecked.contains(&client) {
+            let pending = self.unanswered.remove(&client).unwrap_or_default();
+            if call.is_some() || pending.iter().any(|request| request.call.is_some()) {
+                for property in [ACKNOWLEDGED, LINEARIZABLE] {
+                    self.sometimes
+                        .excuse(property, AMBIGUOUS_REPLIES, context.now);
+                }
             }
-            self.unanswered.remove(&client);
+            return Ok(());
         }
         // These get no reply, or one that can overtake others.
         let silent = [
@@ -384,7 +391,7 @@ impl LineObserver<Server> for Judge {
             "crashAfterReceiving",
             "crashAfterSending",
         ];
-        if !silent.contains(&&*line) && !self.unchecked.contains(&client) {
+        if !silent.contains(&&*line) {
             let step = context.step;
             let stable = self.stable.len();
             self.unanswered
@@ -425,27 +432,24 @@ impl LineObserver<Server> for Judge {
         context: &Context<'_, Server>,
         event: &Event<'_, NodeEvent<ChainEvent>>,
     ) -> Result<(), Violation> {
+        self.recovery.observe(context.now, event);
+        self.follow_faults(context.now)?;
         match event {
             Event::Emitted {
                 who,
                 event: NodeEvent::Protocol(event),
                 ..
-            } => return self.emitted(context.step, who.host, event),
+            } => return self.emitted(context.step, context.now, who.host, event),
             Event::Started { who } => {
                 self.replicas.insert(who.host, Replica::default());
                 self.unanswered.retain(|client, _| client.host != who.host);
-                self.last_fault = self.last_fault.max(context.now);
             }
-            Event::Ended { who, .. } => {
-                self.ended(who.host);
-                self.last_fault = self.last_fault.max(context.now);
-            }
+            Event::Ended { who, .. } => self.ended(who.host),
             Event::ClientOpened { client, .. }
             | Event::ClientClosed { client, .. }
             | Event::ClientLost { client, .. } => {
                 self.unanswered.remove(client);
             }
-            Event::Change { change } => return self.changed(context.now, change),
             Event::Over => {
                 self.check_replies(context.now)?;
                 return self.check_end(context.now, context.step);

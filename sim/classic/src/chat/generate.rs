@@ -145,6 +145,10 @@ impl Commands for Clients {
         true
     }
 
+    fn needed_servers(&self, _: u16) -> u16 {
+        1
+    }
+
     fn crash(&self) -> Option<&'static [u8]> {
         Some(b"crash\n")
     }

@@ -3,7 +3,7 @@
 //!
 //! A *total failure* is the failure of all servers that take part in transactions.
 
-use super::generate::{LAST, LAST_REQUEST};
+use super::generate::LAST;
 use super::grids::{Grid, Grids};
 use super::taint::Taint;
 use super::up_sets::{UP_SETS, UpSets};
@@ -19,6 +19,7 @@ use chatroom_sim::lines::LineObserver;
 use chatroom_sim::names::{Client, Host};
 use chatroom_sim::observer::{Context, Ending, Event, Violation};
 use chatroom_sim::plan::{Change, DiskFault, Plan};
+use chatroom_sim::recovery::Recovery;
 use chatroom_sim::sometimes::Sometimes;
 use chatroom_sim::waiver::{Cause, PROTOCOL};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -55,9 +56,10 @@ const MERGE: &str = "merge";
 pub const SPLIT: &str = "two grids decided";
 const TWO_GRIDS: Cause = Cause::new("the merge of two grids may need a server that was down");
 
-/// The time after the end of all faults within which servers may still start or exit. A later start
-/// or exit waives all checks at the end of the run.
-const RESTART_LIMIT: Duration = Duration::from_millis(400);
+/// How long after a fault all running servers must have rejoined, with fast links and disks.
+pub(super) const RECOVERY: Duration = Duration::from_millis(2_100);
+/// How long the transactions of the requests that have waited until then may take.
+pub(super) const ANSWER: Duration = Duration::from_millis(1_900);
 
 /// How long a server must be the only one up in order to know, after a restart, that it was the
 /// last to fail. It needs this time to detect the others' deaths and persist that fact.
@@ -123,23 +125,11 @@ impl Replica for PaxosCommit<Broken> {
     }
 }
 
-/// Returns whether three-phase commit is designed for a change: whether it is a crash, a stall that
-/// counts as one, or no fault at all.
-const fn is_tolerated(change: &Change) -> bool {
-    matches!(
-        change,
-        Change::Start(_)
-            | Change::Kill(..)
-            | Change::Disk(
-                _,
-                DiskFault::PowerCut | DiskFault::Slow(_) | DiskFault::Hang(_)
-            )
-            | Change::Open(..)
-            | Change::Say(..)
-            | Change::Finish(_)
-            | Change::Leave(_)
-            | Change::Heal
-    )
+/// Returns whether three-phase commit is designed for a fault: whether it is a power cut, or a stall
+/// that counts as a crash.
+const fn is_tolerated(fault: &Change) -> bool {
+    use DiskFault::{Hang, PowerCut, Slow};
+    matches!(fault, Change::Disk(_, PowerCut | Slow(_) | Hang(_)))
 }
 
 /// A decision, with the server that made it and the step at which it did.
@@ -157,7 +147,7 @@ struct SeenDecision {
 #[derive(Debug)]
 pub struct Judge {
     hosts: u16,
-    heal: Instant,
+    recovery: Recovery,
     /// How much longer everything may take than usual: see [`slow::allowance`].
     slow: Duration,
     taint: Taint,
@@ -167,7 +157,7 @@ pub struct Judge {
     /// Whether answers are in the order of requests. With a pipeline, conflicts are answered first;
     /// with three-phase commit, the next coordinator's announcement can replace an answer.
     in_order: bool,
-    /// Whether servers do no more than crash, the only fault that three-phase commit is designed
+    /// Whether servers have done no more than crash, the only fault that three-phase commit is designed
     /// for.
     crashes_only: bool,
     /// The first decision on each transaction.
@@ -186,8 +176,8 @@ pub struct Judge {
     requests: BTreeMap<String, u32>,
     /// The committed operations.
     done: BTreeSet<String>,
-    /// The unanswered last request of each client: its song and its step.
-    unanswered: BTreeMap<Client, (String, u64)>,
+    /// The unanswered last request of each client: its song, its step and its time.
+    unanswered: BTreeMap<Client, (String, u64, Instant)>,
     up: BTreeSet<Host>,
     /// The servers that are members, as far as their events tell.
     current: BTreeSet<Host>,
@@ -198,8 +188,6 @@ pub struct Judge {
     failures: u64,
     /// Whether anything happened that may cause an abort.
     may_abort: bool,
-    /// Whether a server started or ended after the time by which it should have been back.
-    is_late: bool,
     suspicion: Duration,
     /// The time of the last decision.
     last_decision: Instant,
@@ -237,16 +225,16 @@ impl Judge {
                 sometimes.expect("round partly committed");
             }
         }
-        let crashes_only = plan.events.iter().all(|event| is_tolerated(&event.change));
         Self {
             hosts: plan.hosts,
-            heal: plan.phases.heal,
+            // How many servers are needed depends on which: see `check_end`.
+            recovery: slow::recovery(plan, RECOVERY, ANSWER).needing(1),
             slow: slow::allowance(plan),
             taint: Taint::new(plan),
             grids: Grids::default(),
             faults,
             in_order: faults.is_some() && !pipelined,
-            crashes_only,
+            crashes_only: true,
             decisions: BTreeMap::new(),
             decided_by: BTreeMap::new(),
             committed: BTreeMap::new(),
@@ -263,7 +251,6 @@ impl Judge {
             last_to_fail: None,
             failures: 0,
             may_abort: false,
-            is_late: false,
             suspicion: slow::times(plan).suspicion,
             last_decision: Instant::ZERO,
             monitor: None,
@@ -433,13 +420,16 @@ impl Judge {
         Violation::unless(same, property, events, || text + self.crash_only_note())
     }
 
-    /// Returns whether servers may still be busy at `now`, the end of the run.
-    fn is_unsettled(&self, now: Instant) -> bool {
+    /// Returns why servers may still be busy at `now`, the end of the run, if they may. Requests have
+    /// no timeout, so slow disks can leave any backlog, and only its last decision shows that it is done.
+    fn why_unsettled(&self, now: Instant) -> Option<Cause> {
         // A transaction may wait for four syncs in a row.
         let quiet = QUIET_PERIOD + Duration::from_micros(self.slow.as_micros() * 2 / 5);
-        self.is_late
-            || now.since(self.last_decision) < quiet
-            || now <= self.heal + Duration::from_micros(LAST_REQUEST) + self.slow
+        let is_busy = now.since(self.last_decision) < quiet;
+        let cause = self.recovery.why_not_due(now);
+        cause
+            .or(self.recovery.why_not_caught_up(Instant::ZERO, now))
+            .or(is_busy.then_some(Cause::EARLY_END))
     }
 
     /// Checks the playlist with which `host` and the other members end.
@@ -478,8 +468,7 @@ impl Judge {
             .collect();
         // A tainted server that still runs may keep the others from finishing.
         let tainted = live.iter().find_map(|(host, _)| self.taint_of(*host));
-        if let Some(cause) = tainted.or(self.is_unsettled(context.now).then_some(Cause::EARLY_END))
-        {
+        if let Some(cause) = tainted.or(self.why_unsettled(context.now)) {
             self.sometimes.waive(TERMINATION, cause, context.now);
             self.sometimes.waive(DURABILITY, cause, context.now);
             // Decisions were compared, but the final playlists are not.
@@ -542,12 +531,15 @@ impl Judge {
             self.sometimes.excuse(TERMINATION, TWO_GRIDS, context.now);
             outsiders.insert(*host);
         }
-        for (client, (song, said)) in &self.unanswered {
-            let excused = !self.up.contains(&client.host) || outsiders.contains(&client.host);
-            Violation::unless(excused, TERMINATION, [*said], || {
-                let host = client.host;
-                format!("server {host} did not answer the add of {song}")
-            })?;
+        for (Client { host, .. }, (song, said, sent)) in &self.unanswered {
+            if outsiders.contains(host) {
+                continue;
+            }
+            let Some(cause) = self.recovery.why_not_recovered(*sent) else {
+                let text = format!("server {host} did not answer the add of {song}");
+                return Violation::unless(false, TERMINATION, [*said], || text);
+            };
+            self.sometimes.excuse(TERMINATION, cause, context.now);
         }
         Ok(())
     }
@@ -570,7 +562,7 @@ impl<P: Replica> LineObserver<Node<P>> for Judge {
             let line = String::from_utf8_lossy(line);
             let song = line.split(' ').nth(1).unwrap_or_default();
             self.unanswered
-                .insert(client, (song.to_owned(), context.step));
+                .insert(client, (song.to_owned(), context.step, context.now));
         }
         Ok(())
     }
@@ -584,12 +576,10 @@ impl<P: Replica> LineObserver<Node<P>> for Judge {
         let committed = line == b"ack commit";
         let answers = committed || line == b"ack abort";
         let unknown = line.strip_prefix(b"error ") == Some(OUTCOME_UNKNOWN.as_bytes());
-        // The lead also changes when the leader's disk becomes slow.
-        let may_change = context.now < self.heal || self.slow > Duration::ZERO;
         // With three-phase commit, the next coordinator's clients are told its id instead.
         let announced = self.faults.is_none() && line.starts_with(b"coordinator ");
-        let replaced = (unknown || announced) && may_change;
-        if replaced || line.starts_with(b"error") && context.now < self.heal {
+        // The lead also changes when the leader's disk becomes slow.
+        if (unknown || announced) && self.slow > Duration::ZERO {
             self.unanswered.remove(&client);
         }
         if self.is_exempt(client.host) || !answers && !unknown {
@@ -607,7 +597,7 @@ impl<P: Replica> LineObserver<Node<P>> for Judge {
         if !answers {
             return Ok(());
         }
-        let Some((song, said)) = self.unanswered.remove(&client) else {
+        let Some((song, said, _)) = self.unanswered.remove(&client) else {
             return Ok(());
         };
         self.sometimes.hit("last request answered");
@@ -630,8 +620,7 @@ impl<P: Replica> LineObserver<Node<P>> for Judge {
     ) -> Result<(), Violation> {
         self.check_event(context, event)?;
         if let Some(up_sets) = &mut self.up_sets {
-            if matches!(event, Event::Change { change } if !is_tolerated(change)) && up_sets.stop()
-            {
+            if !self.crashes_only && up_sets.stop() {
                 self.sometimes.waive(UP_SETS, BEYOND_CRASHES, context.now);
             }
             up_sets.observe(context, event)?;
@@ -658,15 +647,18 @@ impl Judge {
             Some(cause) => self.sometimes.excuse(PROTOCOL, cause, context.now),
             None => {}
         }
-        let late = context.now > self.heal + RESTART_LIMIT;
+        self.recovery.observe(context.now, event);
+        for fault in self.recovery.struck() {
+            self.crashes_only &= is_tolerated(fault);
+            self.may_abort |= self.may_cause_aborts(fault);
+        }
         match event {
             Event::Started { who } => {
-                self.is_late |= late;
                 self.up.insert(who.host);
                 self.last_change = context.now;
             }
             Event::Ended { who, how } => {
-                self.is_late |= late;
+                self.unanswered.retain(|client, _| client.host != who.host);
                 self.may_abort = true;
                 self.up.remove(&who.host);
                 if *how == Ending::Done {
@@ -686,7 +678,6 @@ impl Judge {
             } => {
                 self.asked.remove(client);
             }
-            Event::Change { change } => self.may_abort |= self.may_cause_aborts(change),
             Event::Over => return self.check_end(context),
             Event::Emitted {
                 who,

@@ -1,8 +1,9 @@
 //! Generates the commands of a playlist's clients.
 
+use super::checker::{ANSWER, RECOVERY};
 use crate::slow;
 use chatroom_commit::MASTERS;
-use chatroom_machine::ListenerId;
+use chatroom_machine::{Duration, Instant, ListenerId};
 use chatroom_sim::generate::{Commands, MS, PlanBuilder, Profile, WARM_UP};
 use chatroom_sim::names::Host;
 use chatroom_sim::plan::{Change, CrashMode, Plan};
@@ -12,7 +13,10 @@ use chatroom_sim::random::Choice;
 pub(super) const LAST: u8 = 2;
 /// The time from the end of all faults to the request of client [`LAST`], in microseconds. By then
 /// all restarted servers have rejoined.
-pub(super) const LAST_REQUEST: u64 = 2_500 * MS;
+const LAST_REQUEST: u64 = 2_500 * MS;
+
+/// How long after that request an armed server may crash, with fast links and disks.
+const CASCADE: Duration = Duration::from_millis(1_000);
 
 /// The key of the plan's note (a key-value setting of a simulated run) with the number of
 /// concurrent transactions.
@@ -146,6 +150,10 @@ impl Commands for Clients {
         true
     }
 
+    fn needed_servers(&self, hosts: u16) -> u16 {
+        if self.works_alone { 1 } else { hosts / 2 + 1 }
+    }
+
     fn crash(&self) -> Option<&'static [u8]> {
         Some(b"crash\n")
     }
@@ -182,5 +190,11 @@ impl Commands for Clients {
         let at = builder.heal + slow::allowance(&builder.plan).as_micros() + LAST_REQUEST;
         builder.open(host, LAST, at - 500 * MS);
         builder.say(host, LAST, at, format!("add last{host} u\n").into_bytes());
+        if builder.families.crash {
+            // It may trigger a cascade of crashes that are still armed, and the survivors must finish.
+            let slow = slow::allowance(&builder.plan).times(3);
+            let end = Instant::from_micros(at) + CASCADE + RECOVERY + ANSWER + slow;
+            builder.plan.phases.end = builder.plan.phases.end.max(end);
+        }
     }
 }

@@ -2,18 +2,15 @@
 
 use super::changes::{Changes, WATCH};
 use super::fencing::{FENCING, Fencing};
-use super::generate::LAST_COMMANDS;
 use super::ids::{Ids, UNIQUE};
 use super::leases::{EXPIRY, LEASE, Leases};
 use super::linear::{Call, Operation, check_key, parse_operation};
 use super::losses::Losses;
 use super::pipelines::{ORDER, Pipelines};
 use super::replies::{Pending, REPLY, Replies};
-use crate::causes::SLOW_CHANGE;
 use crate::monitor::{LogDecoder, Monitor};
-use crate::paxos::{Availability, Doubt, LAST, PROGRESS, PROGRESS_BOUND};
-use crate::slow;
-use chatroom_machine::{Duration, Instant, Machine};
+use crate::paxos::{Availability, Doubt, LAST, PROGRESS};
+use chatroom_machine::{Instant, Machine};
 use chatroom_paxos::reasons::Unanswered;
 use chatroom_paxos::{KeyValue, NodeEvent, PaxosEvent};
 use chatroom_sim::lines::LineObserver;
@@ -108,12 +105,6 @@ impl History {
 pub struct Judge {
     availability: Availability,
     losses: Losses,
-    /// When the group must have recovered from all faults.
-    settled: Instant,
-    /// How long a reply may take after `settled`.
-    bound: Duration,
-    /// What lasting slowness of links and disks adds to every deadline.
-    slow: Duration,
     /// All histories so far. The last is the current one.
     histories: Vec<History>,
     empty_history: History,
@@ -149,11 +140,6 @@ impl Judge {
         Self {
             availability: Availability::new(plan),
             losses: Losses::default(),
-            settled: plan.phases.heal
-                + Duration::from_micros(LAST_COMMANDS)
-                + slow::allowance(plan),
-            bound: PROGRESS_BOUND + slow::allowance(plan),
-            slow: slow::allowance(plan),
             histories: vec![History::new(plan)],
             empty_history: History::new(plan),
             ids: Ids::default(),
@@ -186,7 +172,7 @@ impl Judge {
         Ok(())
     }
 
-    /// Returns why the group need not answer once it has settled, if it need not.
+    /// Returns why no amount of time would make the group answer, if none would.
     fn why_unhealthy(&self) -> Option<Cause> {
         let doubt = self.availability.doubt().map(Doubt::cause);
         doubt.or_else(|| self.availability.why_stalled())
@@ -194,24 +180,25 @@ impl Judge {
 
     /// Checks at the end of a run that no request has waited too long.
     fn check_unanswered(&mut self, now: Instant) -> Result<(), Finding> {
+        let recovery = &self.availability.recovery;
         let unhealthy = self.why_unhealthy();
-        let bound = self.bound;
-        if let Some(cause) = unhealthy {
+        let is_overdue = |since| recovery.why_not_caught_up(since, now).is_none();
+        if let Some(cause) = unhealthy.or(recovery.why_not_caught_up(Instant::ZERO, now)) {
             self.sometimes.waive(PROGRESS, cause, now);
-        } else if now < self.settled + bound {
-            self.sometimes.waive(PROGRESS, Cause::EARLY_END, now);
         } else {
             self.sometimes.hit("judged progress");
             for (client, request) in self.replies.pending() {
-                let is_late = request.sent >= self.settled && now.since(request.sent) >= bound;
+                let is_late =
+                    recovery.why_not_recovered(request.sent).is_none() && is_overdue(request.sent);
                 if is_late && client.number == LAST && self.availability.is_up(client.host) {
-                    let why = format!("client {client} has no answer after {bound}");
+                    let waited = now.since(request.sent);
+                    let why = format!("client {client} has no answer after {waited}");
                     return Err(Finding::new(PROGRESS, why));
                 }
             }
         }
         for (client, request, since) in self.replies.owed() {
-            if now.since(since.max(self.settled)) < bound {
+            if !is_overdue(since) {
                 continue;
             }
             let Some(cause) = unhealthy else {
@@ -224,16 +211,7 @@ impl Judge {
         Ok(())
     }
 
-    /// Returns whether a request may have timed out in the election that follows a leader's removal.
-    /// Removals take effect one at a time, so over slow links or disks they can outlast the recovery.
-    fn is_replacing_leader(&self, exchange: &Exchange<'_>) -> bool {
-        let is_recent = |removal: Instant| exchange.sent < removal + self.slow;
-        self.slow > Duration::ZERO
-            && Unanswered::of_reply(exchange.reply).is_some_and(|why| why != Unanswered::Missed)
-            && self.availability.leader_removed_at().is_some_and(is_recent)
-    }
-
-    /// Checks an error in reply to an operation that was sent after the group had settled.
+    /// Checks an error in reply to one of the final operations.
     fn check_late_error(&mut self, client: Client, exchange: &Exchange<'_>) -> Result<(), Finding> {
         let reply = exchange.reply;
         let is_restoring = reply.strip_prefix("error ") == Some(KeyValue::RESTORING)
@@ -241,7 +219,7 @@ impl Judge {
         let cause = is_restoring
             .then_some(INTERRUPTED_RESTORE)
             .or(self.why_unhealthy())
-            .or(self.is_replacing_leader(exchange).then_some(SLOW_CHANGE));
+            .or(self.availability.recovery.why_not_recovered(exchange.sent));
         let Some(cause) = cause else {
             let why = format!("client {client} got {reply:?} although a majority is up");
             return Err(Finding::new(PROGRESS, why));
@@ -277,14 +255,11 @@ impl Judge {
         if Unanswered::of_reply(reply).is_some_and(|why| why != Unanswered::Missed) {
             self.sometimes.hit("no quorum");
         }
-        if is_error
-            && request.operation.is_some()
-            && client.number == LAST
-            && request.sent >= self.settled
-        {
+        if is_error && request.operation.is_some() && client.number == LAST {
             self.check_late_error(client, &exchange)?;
         }
-        let healthy_since = self.why_unhealthy().is_none().then_some(self.settled);
+        let recovered = self.availability.recovery.deadline().ok();
+        let healthy_since = recovered.filter(|_| self.why_unhealthy().is_none());
         let history = &mut self.histories[request.history];
         let sometimes = &mut self.sometimes;
         let doubt = history.final_doubt.or(self.availability.doubt());

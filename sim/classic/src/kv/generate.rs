@@ -13,7 +13,7 @@ use chatroom_sim::plan::{Change, DiskFault, Plan};
 use chatroom_sim::random::Choice;
 
 /// The time from the end of all faults to the last write and reads on each server, in microseconds.
-pub(super) const LAST_COMMANDS: u64 = 2_000 * MS;
+const LAST_COMMANDS: u64 = 2_000 * MS;
 const KEYS: u64 = 6;
 /// The steady clients have enough keys of their own that each history is short enough to check.
 const STEADY_KEYS: u64 = 8;

@@ -1,18 +1,22 @@
-//! Tracks which servers are up after all faults are over, and so whether progress can be expected.
+//! Tracks which servers have a vote, and so whether a group that has had time to recover can make
+//! progress.
 
+use super::PROGRESS_BOUND;
 use super::servers::Group;
 use crate::causes::STATE_LOST;
+use crate::slow;
 use chatroom_machine::{Duration, Instant, Machine};
 use chatroom_paxos::{Members, NodeEvent, PaxosEvent};
 use chatroom_sim::names::Host;
 use chatroom_sim::observer::{Context, Ending, Event, Violation};
 use chatroom_sim::plan::{Change, DiskFault, Plan};
+use chatroom_sim::recovery::Recovery;
 use chatroom_sim::waiver::Cause;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The time after the end of all faults within which servers may still start or exit. After a later
-/// start or exit, the group as a whole is not expected to make progress.
-const BACK: Duration = Duration::from_millis(400);
+/// How long after a fault a replicated log must work again, with fast links and disks: the time to
+/// notice a silent death, and to elect a leader.
+pub const RECOVERY: Duration = Duration::from_millis(1_600);
 
 /// Property: a memory-only server exits with a failure only if its group lost its log and began a
 /// new one.
@@ -41,11 +45,11 @@ impl Doubt {
     }
 }
 
-/// Returns whether a change is a pause, or a fault of a link or disk besides restoring an old disk
+/// Returns whether a fault is a pause, or one of a link or disk besides restoring an old disk
 /// image. Those can defeat rollback detection, which needs a peer to have stored that the server had
 /// a later state.
-const fn may_hide_old_disks(change: &Change) -> bool {
-    matches!(change, Change::Disk(_, fault) if !matches!(fault, DiskFault::Copy | DiskFault::Restore))
+fn may_hide_old_disks(change: &Change) -> bool {
+    matches!(change, Change::Disk(_, fault) if *fault != DiskFault::Restore)
         || matches!(
             change,
             Change::Pause(_)
@@ -62,19 +66,15 @@ const fn may_hide_old_disks(change: &Change) -> bool {
 #[derive(Clone, Debug)]
 pub(crate) struct Availability {
     hosts: usize,
-    heal: Instant,
+    pub(crate) recovery: Recovery,
     /// The incarnations (runs of a server) that are up, by simulated host.
     up: BTreeMap<Host, u32>,
-    /// Whether a server started or ended after the time by which it should have been back.
-    late: bool,
-    /// The latest members, and the slot from which they are in force.
-    members: Option<(u64, Members)>,
-    /// Whether any member was ever removed.
-    members_removed: bool,
+    /// The members, by the slot from which they are in force.
+    members: BTreeMap<u64, Members>,
+    /// The first slot that each running server has not learned.
+    learned: BTreeMap<Host, u64>,
     /// The winner of the latest election, until it is removed from the members.
     leader: Option<Host>,
-    /// When a leader was last removed.
-    leader_removed_at: Option<Instant>,
     /// For each host that has lost a disk: the number, counted from 1, of its last incarnation
     /// before the latest loss. A disk's id is that number for the first incarnation that used it,
     /// so only a disk with a higher id still exists.
@@ -102,13 +102,12 @@ impl Availability {
     pub(crate) fn new(plan: &Plan) -> Self {
         Self {
             hosts: plan.hosts.into(),
-            heal: plan.phases.heal,
+            // Members may be removed, so `why_stalled` counts the servers.
+            recovery: slow::recovery(plan, RECOVERY, PROGRESS_BOUND).needing(1),
             up: BTreeMap::new(),
-            late: false,
-            members: None,
-            members_removed: false,
+            members: BTreeMap::new(),
+            learned: BTreeMap::new(),
             leader: None,
-            leader_removed_at: None,
             lost: BTreeMap::new(),
             started: BTreeMap::new(),
             losses: 0,
@@ -125,9 +124,8 @@ impl Availability {
 
     /// Forgets the group, after every server has lost its state.
     pub(crate) fn start_anew(&mut self) {
-        self.members = None;
+        self.members.clear();
         self.damaged = None;
-        self.members_removed = false;
         self.decided = false;
         self.has_old_disk = false;
         self.lost_disks.clear();
@@ -148,43 +146,44 @@ impl Availability {
     }
 
     pub(crate) fn observe(&mut self, now: Instant, event: &Event<'_, NodeEvent>) {
-        let late = now > self.heal + BACK;
-        if let Event::Change { change } = event {
-            self.hides_old_disks |= may_hide_old_disks(change);
-            self.is_corrupted |= change.corrupts_link();
+        self.recovery.observe(now, event);
+        for fault in self.recovery.struck().to_vec() {
+            self.observe_fault(&fault);
         }
         match *event {
             Event::Started { who } => {
-                self.late |= late;
                 self.up.insert(who.host, who.number);
                 self.started.insert(who.host, who.number);
             }
             Event::Ended { who, .. } => {
-                self.late |= late;
                 self.up.remove(&who.host);
+                self.learned.remove(&who.host);
                 if self.is_ephemeral {
                     self.losses += 1;
-                    self.has_lost_voters |= self.decided && self.voters() == 0;
+                    self.has_lost_voters |=
+                        self.decided && !self.up.keys().any(|host| self.has_vote(*host));
                 }
             }
-            Event::Change {
-                change: &Change::Disk(host, fault),
-            } => match fault {
-                DiskFault::Lose if !self.is_ephemeral => {
-                    self.lost_disks.insert(host);
-                    self.lose(host);
-                }
-                DiskFault::Restore => self.has_old_disk = !self.is_ephemeral,
-                DiskFault::Flip(_) | DiskFault::CutFile(_) | DiskFault::LoseFile(_) => {
-                    self.damaged = Some(host)
-                }
-                _ => {}
-            },
             Event::Emitted {
                 who,
                 event: NodeEvent::Protocol(event),
                 ..
             } => self.observe_protocol(now, who.host, event),
+            _ => {}
+        }
+    }
+
+    fn observe_fault(&mut self, fault: &Change) {
+        use DiskFault::{CutFile, Flip, Lose, LoseFile, Restore};
+        self.hides_old_disks |= may_hide_old_disks(fault);
+        self.is_corrupted |= fault.corrupts_link();
+        match *fault {
+            Change::Disk(host, Lose) => {
+                self.lost_disks.insert(host);
+                self.lose(host);
+            }
+            Change::Disk(_, Restore) => self.has_old_disk = true,
+            Change::Disk(host, Flip(_) | CutFile(_) | LoseFile(_)) => self.damaged = Some(host),
             _ => {}
         }
     }
@@ -198,22 +197,27 @@ impl Availability {
                     self.lose(host);
                 }
             }
-            PaxosEvent::Decided { .. } | PaxosEvent::Restored { .. } => self.decided = true,
+            PaxosEvent::Decided { slot, .. } => self.learn(host, slot + 1),
+            PaxosEvent::Restored { slot } => self.learn(host, *slot),
             PaxosEvent::Leading { .. } => self.leader = Some(host),
             PaxosEvent::Members { since, members }
-                if self.members.as_ref().is_none_or(|(last, _)| since > last) =>
+                if self.members.range(since..).next().is_none() =>
             {
                 if let Some(leader) = self.leader
                     && members.ids().all(|id| id != u32::from(leader.0))
                 {
                     self.leader = None;
-                    self.leader_removed_at = Some(now);
+                    self.recovery.disturb(now);
                 }
-                self.members_removed |= members.ids().count() < self.hosts;
-                self.members = Some((*since, (**members).clone()));
+                self.members.insert(*since, (**members).clone());
             }
             _ => {}
         }
+    }
+
+    fn learn(&mut self, host: Host, next_slot: u64) {
+        self.decided = true;
+        self.learned.insert(host, next_slot);
     }
 
     /// Checks that a memory-only server exits with a failure only if its group has begun a new log.
@@ -229,45 +233,36 @@ impl Availability {
         })
     }
 
-    /// Returns whether a majority of the members is up and may vote. After one loss of state, or
-    /// after removals of members, all servers must be up. After both, or several losses, this is
-    /// false.
-    fn has_majority(&self) -> bool {
-        let count = match &self.members {
-            None => self.hosts,
-            Some((_, members)) => members.ids().count(),
-        };
-        // A decision may be lost for good with the servers that made it.
-        let is_whole = match (self.losses, self.members_removed) {
-            (0, false) => true,
-            (0, true) | (1, false) => self.up.len() == self.hosts,
-            _ => false,
-        };
-        is_whole && self.voters() > count / 2
+    /// Returns whether a server is up and may vote among the latest members.
+    fn has_vote(&self, host: Host) -> bool {
+        let latest = self.members.values().next_back();
+        latest.is_none_or(|members| self.votes_among(members, host))
     }
 
-    pub(crate) const fn leader_removed_at(&self) -> Option<Instant> {
-        self.leader_removed_at
-    }
-
-    /// Returns how many servers are up and have a vote.
-    fn voters(&self) -> usize {
-        let up = self.up.iter();
-        up.filter(|&(&host, &incarnation)| self.has_vote(host, incarnation))
-            .count()
-    }
-
-    /// Returns whether a server may vote: it still has the disk (or memory) with which it became a
-    /// member, and so remembers its Paxos promises.
-    fn has_vote(&self, host: Host, incarnation: u32) -> bool {
-        let Some((_, members)) = &self.members else {
-            return true;
-        };
+    /// Returns whether a server is up, and still has the disk (or memory) with which it became one
+    /// of these members, so that it remembers its Paxos promises.
+    fn votes_among(&self, members: &Members, host: Host) -> bool {
         let disk = members.disk(host.0.into());
-        if self.is_ephemeral {
-            disk == Some(u64::from(incarnation) + 1)
+        self.up.get(&host).is_some_and(|incarnation| {
+            if self.is_ephemeral {
+                disk == Some(u64::from(*incarnation) + 1)
+            } else {
+                disk > self.lost.get(&host).copied()
+            }
+        })
+    }
+
+    /// Returns why these members lack a majority, if they do.
+    fn why_no_majority(&self, members: &Members) -> Option<Cause> {
+        let hosts: Vec<_> = members.ids().map(|id| Host(id as u16)).collect();
+        let voters = hosts
+            .iter()
+            .filter(|host| self.votes_among(members, **host));
+        let running = hosts.iter().filter(|host| self.is_up(**host));
+        if running.count() <= hosts.len() / 2 {
+            Some(Cause::TOO_FEW_SERVERS)
         } else {
-            disk > self.lost.get(&host).copied()
+            (voters.count() <= hosts.len() / 2).then_some(STATE_LOST)
         }
     }
 
@@ -283,24 +278,34 @@ impl Availability {
         }
     }
 
-    /// Returns why no progress is expected, if none is.
+    /// Returns why no amount of time would let the group make progress, if none would.
     pub(crate) fn why_stalled(&self) -> Option<Cause> {
-        if self.late {
-            return Some(Cause::EARLY_END);
-        }
-        (!self.has_majority()).then_some(Cause::TOO_FEW_SERVERS)
+        // The slots that no running server has learned must be decided again, by their own members.
+        let next = self.learned.values().copied().max().unwrap_or(0);
+        let in_force = self.members.range(..=next).next_back();
+        let why_unformed = match (in_force, self.losses) {
+            (Some(_), _) => None,
+            (None, 0) => (self.up.len() <= self.hosts / 2).then_some(Cause::TOO_FEW_SERVERS),
+            // A new group waits for all servers, since it cannot know who has lost a disk.
+            (None, 1) => (self.up.len() < self.hosts).then_some(Cause::TOO_FEW_SERVERS),
+            (None, _) => Some(STATE_LOST),
+        };
+        let mut needed = self
+            .members
+            .range(in_force.map_or(0, |(since, _)| *since)..);
+        why_unformed.or_else(|| needed.find_map(|(_, members)| self.why_no_majority(members)))
     }
 
     /// Returns a member that forgot everything and has not regained its vote.
     pub(crate) fn without_vote(&self) -> Option<Host> {
-        let (_, members) = self.members.as_ref().filter(|_| self.is_ephemeral)?;
+        let members = self
+            .members
+            .values()
+            .next_back()
+            .filter(|_| self.is_ephemeral)?;
         let is_member = |host: Host| members.disk(host.0.into()).is_some();
-        let mut up = self
-            .up
-            .iter()
-            .map(|(&host, &incarnation)| (host, incarnation));
-        up.find(|&(host, incarnation)| is_member(host) && !self.has_vote(host, incarnation))
-            .map(|(host, _)| host)
+        let mut up = self.up.keys().copied();
+        up.find(|&host| is_member(host) && !self.has_vote(host))
     }
 
     pub(crate) const fn has_lost_disks(&self) -> bool {

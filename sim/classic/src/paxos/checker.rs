@@ -4,18 +4,18 @@
 
 use super::availability::Availability;
 use super::chat::Chat;
-use super::generate::{LAST, LAST_GET, LAST_MESSAGE};
+use super::generate::LAST;
 use super::readers::Readers;
 use crate::monitor::{LogDecoder, Monitor};
-use crate::slow;
 use chatroom_machine::{Duration, Instant, Machine};
 use chatroom_paxos::{NodeEvent, PaxosEvent, Value};
 use chatroom_sim::lines::LineObserver;
 use chatroom_sim::names::{Client, Host};
 use chatroom_sim::observer::{Context, Event, Violation};
 use chatroom_sim::plan::Plan;
+use chatroom_sim::recovery::RECENT_FAULT;
 use chatroom_sim::sometimes::Sometimes;
-use chatroom_sim::waiver::{Cause, PROTOCOL};
+use chatroom_sim::waiver::PROTOCOL;
 use std::collections::BTreeMap;
 
 /// Property: no two servers learn different values for one slot, in any incarnation (one run of a
@@ -37,8 +37,7 @@ pub const ALIKE: &str = "alike";
 /// Property: once all faults are over and a majority is up, every message is acknowledged within
 /// [`PROGRESS_BOUND`]. Plans with permanently slow links or disks get more time.
 pub const PROGRESS: &str = "progress";
-/// The time limit of [`PROGRESS`], for messages sent at least two seconds after the end of all
-/// faults.
+/// The time limit of [`PROGRESS`], for messages that are sent once the group must have recovered.
 pub const PROGRESS_BOUND: Duration = Duration::from_millis(2_000);
 
 /// An event, with its step in the run.
@@ -53,9 +52,6 @@ struct Seen<T> {
 #[derive(Clone, Debug)]
 pub struct Judge {
     chat: Chat,
-    heal: Instant,
-    /// How much longer everything may take than usual: see [`slow::allowance`].
-    slow: Duration,
     /// The messages that clients sent, by identity.
     sent: BTreeMap<String, String>,
     /// The values of all slots that any server has learned.
@@ -75,8 +71,9 @@ pub struct Judge {
     /// The last message of each client, until it is acknowledged.
     unacknowledged: BTreeMap<Client, Seen<(String, Instant)>>,
     readers: Readers,
-    /// The log that each server showed at the end.
-    last: BTreeMap<Host, Seen<Vec<String>>>,
+    last_message: Instant,
+    /// The log that each server showed at the end, and when.
+    last: BTreeMap<Host, Seen<(Vec<String>, Instant)>>,
     availability: Availability,
     monitor: Option<Monitor<LogDecoder>>,
     sometimes: Sometimes,
@@ -110,8 +107,6 @@ impl Judge {
         }
         Self {
             chat,
-            heal: plan.phases.heal,
-            slow: slow::allowance(plan),
             sent: BTreeMap::new(),
             decided: BTreeMap::new(),
             log: Vec::new(),
@@ -122,6 +117,7 @@ impl Judge {
             acknowledged: BTreeMap::new(),
             unacknowledged: BTreeMap::new(),
             readers: Readers::default(),
+            last_message: Instant::ZERO,
             last: BTreeMap::new(),
             availability: Availability::new(plan),
             monitor: None,
@@ -238,19 +234,18 @@ impl Judge {
                 self.acknowledge(step, client, &id);
             }
         }
-        if client.number == LAST
-            && now >= self.heal + Duration::from_micros(LAST_GET) + self.slow.times(2)
-        {
-            let what = shown.into_iter().map(str::to_owned).collect();
+        if client.number == LAST {
+            let what = (shown.into_iter().map(str::to_owned).collect(), now);
             self.last.insert(client.host, Seen { what, step });
         }
         Ok(())
     }
 
-    /// Checks what must hold at the end, if enough servers have been up since the end of all
-    /// faults.
+    /// Checks what must hold at the end, if the group must have recovered.
     fn check_end(&mut self, now: Instant) -> Result<(), Violation> {
-        if let Some(cause) = self.availability.why_stalled() {
+        let recovery = &self.availability.recovery;
+        let why_not_due = recovery.why_not_caught_up(self.last_message, now);
+        if let Some(cause) = self.availability.why_stalled().or(why_not_due) {
             for property in [PROGRESS, ALIKE, DURABILITY] {
                 self.sometimes.waive(property, cause, now);
             }
@@ -273,8 +268,8 @@ impl Judge {
             let waited = now.since(*sent);
             if !self.availability.is_up(client.host) {
                 continue;
-            } else if waited < PROGRESS_BOUND + self.slow {
-                self.sometimes.waive(PROGRESS, Cause::EARLY_END, now);
+            } else if let Some(cause) = recovery.why_not_recovered(*sent) {
+                self.sometimes.waive(PROGRESS, cause, now);
                 continue;
             }
             Violation::unless(false, PROGRESS, [last.step], || {
@@ -286,20 +281,34 @@ impl Judge {
                 )
             })?;
         }
+        let is_premature = |log: &Seen<(_, Instant)>| {
+            let cause = recovery.why_not_caught_up(self.last_message, log.what.1);
+            cause.is_some()
+        };
+        if self.last.values().any(is_premature) {
+            for property in [ALIKE, DURABILITY] {
+                self.sometimes.waive(property, RECENT_FAULT, now);
+            }
+            return Ok(());
+        }
+        self.check_last_logs()
+    }
+
+    fn check_last_logs(&self) -> Result<(), Violation> {
         let mut last = self.last.iter();
         let Some((first, log)) = last.next() else {
             return Ok(());
         };
         for (host, other) in last {
-            let alike = other.what == log.what;
+            let alike = other.what.0 == log.what.0;
             Violation::unless(alike, ALIKE, [log.step, other.step], || {
-                let a = log.what.len();
-                let b = other.what.len();
+                let a = log.what.0.len();
+                let b = other.what.0.len();
                 format!("in the end servers {first} and {host} show logs of {a} and {b} messages")
             })?;
         }
         for (id, ack) in &self.acknowledged {
-            let shown = |piece: &str| log.what.iter().any(|shown| shown == piece);
+            let shown = |piece: &str| log.what.0.iter().any(|shown| shown == piece);
             let shown = self
                 .sent
                 .get(id)
@@ -354,9 +363,9 @@ impl<M: Machine<Event = NodeEvent>> LineObserver<M> for Judge {
             self.readers.sent(client, &text);
         }
         self.sent.entry(id.clone()).or_insert(text);
-        if client.number == LAST
-            && context.now >= self.heal + Duration::from_micros(LAST_MESSAGE) + self.slow
-        {
+        self.last_message = context.now;
+        self.last.clear();
+        if client.number == LAST {
             let what = (id, context.now);
             let step = context.step;
             self.unacknowledged.insert(client, Seen { what, step });

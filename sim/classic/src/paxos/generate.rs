@@ -4,11 +4,11 @@
 
 use super::chat::Chat;
 use crate::slow;
-use chatroom_machine::ListenerId;
+use chatroom_machine::{Instant, ListenerId};
 use chatroom_paxos::MASTERS;
-use chatroom_sim::generate::{Commands, MS, PlanBuilder, Profile};
+use chatroom_sim::generate::{Commands, END, MS, PlanBuilder, Profile};
 use chatroom_sim::names::Host;
-use chatroom_sim::plan::Plan;
+use chatroom_sim::plan::{Change, Plan};
 use chatroom_sim::random::Choice;
 
 /// The note (a key-value setting) in plans whose servers keep what they store in memory only.
@@ -20,16 +20,22 @@ pub(super) const SNAPSHOT_NOTE: &str = "snapshot-bytes";
 pub const LAST: u8 = 2;
 /// The number of the client, on each host, through which an operator changes the members.
 const OPERATOR: u8 = 3;
+/// The number of the client, on each host, that triggers the crashes which are still armed.
+const TRIGGER: u8 = 4;
 /// The time from the end of all faults to the message of client `LAST`, in microseconds. By then
 /// sessions are up again and a leader is elected.
-pub(super) const LAST_MESSAGE: u64 = 2_000 * MS;
+const LAST_MESSAGE: u64 = 2_000 * MS;
 /// The time from the end of all faults until client `LAST` requests the log, in microseconds.
-pub(super) const LAST_GET: u64 = 4_200 * MS;
+const LAST_GET: u64 = 4_200 * MS;
 
 /// Random identities of messages are below this number, sequential ones start at it.
 const RANDOM_IDS: u64 = 1 << 50;
 
-struct Clients(Chat);
+struct Clients {
+    chat: Chat,
+    is_ephemeral: bool,
+    hosts: u16,
+}
 
 pub(super) fn generate(chat: Chat, seed: u64, profile: Profile) -> Plan {
     chatroom_sim::generate::generate(seed, profile, |plan, _, choice| {
@@ -40,13 +46,17 @@ pub(super) fn generate(chat: Chat, seed: u64, profile: Profile) -> Plan {
         plan.notes.insert("profile".to_owned(), profile);
         draw_durability(plan, choice);
         draw_snapshot_size(plan, choice);
-        Clients(chat)
+        Clients {
+            chat,
+            is_ephemeral: plan.notes.contains_key(MEMORY.0),
+            hosts: plan.hosts,
+        }
     })
 }
 
-/// Makes the servers of one plan in eight keep what they store in memory only.
+/// Makes the servers of one plan in twelve keep what they store in memory only.
 pub fn draw_durability(plan: &mut Plan, choice: Choice) {
-    if choice.on("memory").chance(125) {
+    if choice.on("memory").chance(83) {
         let (name, value) = MEMORY;
         plan.notes.insert(name.to_owned(), value.to_owned());
     }
@@ -110,6 +120,30 @@ pub(crate) fn change_members<C: Commands>(builder: &mut PlanBuilder<'_, C>, host
     }
 }
 
+impl Clients {
+    /// Sends a message that triggers the crashes which are still armed, so that the final requests do
+    /// not. Restarts `host` afterwards if the heal has, and returns from when on it can recover.
+    fn spend_crash_points(
+        &self,
+        builder: &mut PlanBuilder<'_, Self>,
+        host: Host,
+        heal: u64,
+    ) -> u64 {
+        let slow = slow::allowance(&builder.plan).as_micros();
+        let id = 3 * RANDOM_IDS + u64::from(host.0);
+        builder.open(host, TRIGGER, heal + 500 * MS);
+        builder.say(host, TRIGGER, heal + 600 * MS, self.chat.message(id));
+        let back = heal + slow + 2_500 * MS;
+        let mut later = builder.plan.events.iter();
+        if later.any(|event| {
+            event.at.as_micros() >= builder.heal && event.change == Change::Start(host)
+        }) {
+            builder.push(back, Change::Start(host));
+        }
+        back
+    }
+}
+
 impl Commands for Clients {
     const NAME: &'static str = "paxos";
     const LISTENER: ListenerId = MASTERS;
@@ -117,12 +151,12 @@ impl Commands for Clients {
 
     fn burst(&self, _: u8, choice: Choice, count: u64) -> Vec<u8> {
         let id = |i| choice.at(i).bits() % RANDOM_IDS;
-        (0..count).flat_map(|i| self.0.message(id(i))).collect()
+        (0..count).flat_map(|i| self.chat.message(id(i))).collect()
     }
 
     fn small_request(&self, is_read: bool, choice: Choice) -> Vec<u8> {
         if is_read {
-            format!("{}\n", self.0.get()).into_bytes()
+            format!("{}\n", self.chat.get()).into_bytes()
         } else {
             self.burst(0, choice, 1)
         }
@@ -141,7 +175,13 @@ impl Commands for Clients {
     }
 
     fn tolerated_disk_losses(&self) -> u8 {
-        2
+        // Two servers need each other's vote to replace one.
+        if self.hosts > 2 { 2 } else { 0 }
+    }
+
+    /// Without disks, the log would be lost with a majority, and nothing could be checked after that.
+    fn tolerated_outages(&self) -> Option<u16> {
+        self.is_ephemeral.then_some((self.hosts - 1) / 2)
     }
 
     fn add_replacement(&self, builder: &mut PlanBuilder<'_, Self>, host: Host, at: u64) {
@@ -157,7 +197,7 @@ impl Commands for Clients {
     }
 
     fn greeting(&self, number: u8) -> Option<&'static [u8]> {
-        (self.0 == Chat::Ordered && number == 1).then_some(b"watch\n")
+        (self.chat == Chat::Ordered && number == 1).then_some(b"watch\n")
     }
 
     fn add_requests(&self, builder: &mut PlanBuilder<'_, Self>, host: Host) {
@@ -169,8 +209,8 @@ impl Commands for Clients {
             Host(u16::try_from(number).unwrap_or(0))
         };
         change_members(builder, host);
-        let message = |id| self.0.message(id);
-        let get = format!("{}\n", self.0.get());
+        let message = |id| self.chat.message(id);
+        let get = format!("{}\n", self.chat.get());
         let count = choice.on("count").between(4, 24);
         for i in 0..count {
             let choice = choice.at(i);
@@ -180,7 +220,7 @@ impl Commands for Clients {
             let crashes = builder.families.crash && choice.on("crashes").chance(120);
             match choice.on("what").below(100) {
                 // Only the lab's servers crash at a certain step.
-                _ if crashes && self.0 == Chat::Ordered => {
+                _ if crashes && self.chat == Chat::Ordered => {
                     let at = at.min(builder.heal - 200 * MS);
                     builder.say(host, 0, at, message(id));
                     builder.say(host, 0, at + MS, b"crash\n".to_vec());
@@ -220,11 +260,16 @@ impl Commands for Clients {
 
     fn add_final_requests(&self, builder: &mut PlanBuilder<'_, Self>, host: Host) {
         let slow = slow::allowance(&builder.plan).as_micros();
-        let heal = builder.heal + slow;
+        let mut heal = builder.heal + slow;
+        if builder.families.crash && self.chat == Chat::Room {
+            heal = self.spend_crash_points(builder, host, heal) + slow;
+            let end = Instant::from_micros(heal + slow + END);
+            builder.plan.phases.end = builder.plan.phases.end.max(end);
+        }
         builder.open(host, LAST, heal + 1_500 * MS);
         let id = 2 * RANDOM_IDS + u64::from(host.0);
-        builder.say(host, LAST, heal + LAST_MESSAGE, self.0.message(id));
-        let get = format!("{}\n", self.0.get());
+        builder.say(host, LAST, heal + LAST_MESSAGE, self.chat.message(id));
+        let get = format!("{}\n", self.chat.get());
         builder.say(host, LAST, heal + slow + LAST_GET, get.into_bytes());
     }
 }

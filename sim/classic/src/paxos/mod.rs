@@ -15,6 +15,7 @@ mod generate;
 mod readers;
 mod servers;
 
+pub use availability::RECOVERY;
 pub use chat::Chat;
 pub use checker::{
     ACKNOWLEDGED, AGREEMENT, ALIKE, DURABILITY, Judge, ORDER, PROGRESS, PROGRESS_BOUND, VALIDITY,

@@ -3,7 +3,13 @@
 
 use super::saved_plans::causes_with_a_plan;
 use super::{Setup, assert_none};
-use chatroom_sim::subject::sweep_seed;
+use chatroom_agents::{Agent, AgentType, Composition, Turn};
+use chatroom_paxos::{KeyValue, Paxos};
+use chatroom_sim::linearizability::{Linearizability, Model, Reply, Request};
+use chatroom_sim::subject::{AnySubject, sweep_seed};
+use chatroom_sim::sweep::Verdict;
+use chatroom_simulation::Simulation;
+use chatroom_worlds::agents::AgentServers;
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
@@ -14,14 +20,14 @@ enum Reached {
     Sweep(&'static str, u64),
     /// A saved plan with the note `waives`.
     Plan,
-    /// A test in this file, whose servers or plan no command offers.
-    Test(&'static str),
+    /// A run of these servers, for which three start and then meet these lines of a plan.
+    Run(fn() -> Box<dyn AnySubject>, &'static str),
 }
-use Reached::{Plan, Sweep, Test};
+use Reached::{Plan, Run, Sweep};
 
 const SEEDS: u64 = 2_000;
 const AGENTS: &str = "--protocol agents";
-const SIMULATION: Reached = Test("sim/simulation/src/tests/waivers.rs");
+const READ: &str = "at 1000000 open 0/0 1\nat 1000000 say 0/0 \"get tea\\nget tea\\n\"";
 
 const WAIVERS: &[(&str, Reached)] = &[
     (
@@ -30,14 +36,23 @@ const WAIVERS: &[(&str, Reached)] = &[
     ),
     (
         "a client asked for a snapshot, which hides its replies",
-        Sweep("--protocol chain", 0),
+        Run(
+            chain,
+            "at 0 open 0/0 1\nat 9 say 0/0 \"snapshot\\nget tea\\n\"",
+        ),
     ),
     (
         "a clock jumped ahead or ran fast",
         Sweep(AGENTS, 731_000_099),
     ),
-    ("a disk was lost, and `lost_disks` is not set", SIMULATION),
-    ("a fault lasted until the end of the run", SIMULATION),
+    (
+        "a disk was lost, and `lost_disks` is not set",
+        Run(simulation, "at 9 lose-disk 0"),
+    ),
+    (
+        "a fault lasted until the end of the run",
+        Run(chain, "at 9 cut 0=1"),
+    ),
     (
         "a fault other than a crash occurred",
         Sweep("--protocol chain", 0),
@@ -47,10 +62,6 @@ const WAIVERS: &[(&str, Reached)] = &[
         Plan,
     ),
     ("a link corrupted bytes", Sweep("--profile bytes", 0)),
-    (
-        "a link was cut, and had no steady detour",
-        Sweep(AGENTS, 731_000_185),
-    ),
     (
         "a replica caught up from a new leader's snapshot over narrow links",
         Plan,
@@ -85,7 +96,7 @@ const WAIVERS: &[(&str, Reached)] = &[
     ),
     (
         "an unobserved decision may have changed the members",
-        Test("sim/classic/src/monitor/group/tests.rs"),
+        Sweep("--broken half-is-enough", 0),
     ),
     (
         "another program wrote the server's files",
@@ -103,7 +114,7 @@ const WAIVERS: &[(&str, Reached)] = &[
     ),
     (
         "the agent handled a request without replying",
-        Test("sim/worlds/tests/agents_checkers.rs"),
+        Run(mute_agent, READ),
     ),
     (
         "the merge of two grids may need a server that was down",
@@ -111,20 +122,78 @@ const WAIVERS: &[(&str, Reached)] = &[
     ),
     (
         "the note invariant-interval is 0",
-        Test("sim/commands/src/tests/invariants.rs"),
+        Run(chain, "note invariant-interval 0"),
     ),
     ("the restore of a backup was interrupted", Plan),
     (
         "the run ended before the servers had to recover",
-        SIMULATION,
+        Run(chain, "at 19000000 kill 0 fin"),
     ),
     (
         "the search for a linearization exceeded its budget",
-        Test("sim/tests/linearizability/lines.rs"),
+        Run(simulation, READ),
     ),
-    ("the simulation has no property of that name", SIMULATION),
+    (
+        "the simulation has no property of that name",
+        Run(simulation, "note saved-for other"),
+    ),
     ("too many replicas lost their state", Plan),
 ];
+
+fn chain() -> Box<dyn AnySubject> {
+    Setup::new(&["--protocol", "chain"])
+        .servers
+        .subject()
+        .unwrap()
+}
+
+/// Returns a simulation of the store whose search for a linearization gives up at once.
+fn simulation() -> Box<dyn AnySubject> {
+    #[derive(Clone, PartialEq, Eq, Hash)]
+    struct Constant;
+
+    impl Model for Constant {
+        type Operation = ();
+        type Output = ();
+
+        fn apply(&mut self, (): &()) {}
+    }
+
+    let request = |_: &str| Request::Operation(String::new(), ());
+    let checker = Linearizability::new(Constant, request, |_| Reply::Output(()));
+    let simulation = Simulation::<Paxos<KeyValue>>::new(|_, _| "get tea");
+    Box::new(simulation.linearizable(checker.with_budget(0)))
+}
+
+fn mute_agent() -> Box<dyn AnySubject> {
+    #[derive(Clone, Debug, Default, Hash)]
+    struct Mute;
+
+    impl Agent for Mute {
+        const MESSAGES: &'static [&'static str] = &["get KEY"];
+
+        fn handle(&mut self, _: &mut Turn<'_>, _: &[u8]) {}
+
+        fn snapshot(&self, _: &mut Vec<u8>) {}
+
+        fn restore(_: &[u8]) -> Option<Self> {
+            Some(Self)
+        }
+    }
+
+    let composition = Composition {
+        types: vec![AgentType::of::<Mute>("mute")],
+        agents: vec!["mute type=mute voters=3".parse().unwrap()],
+        has_table: true,
+        ..Composition::default()
+    };
+    Box::new(AgentServers::new(composition, 3, String::new()))
+}
+
+fn has_cause(verdict: Verdict, cause: &str) -> bool {
+    let mut waivers = verdict.sometimes.waivers();
+    waivers.any(|waiver| waiver.cause.to_string() == cause)
+}
 
 fn root() -> &'static Path {
     Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."))
@@ -158,17 +227,17 @@ fn every_waiver_is_reached() {
     let with_a_plan = causes_with_a_plan();
     let is_reached = |cause: &str, reached: &Reached| match reached {
         Plan => with_a_plan.contains(cause),
-        Test(file) => fs::read_to_string(root().join(file))
-            .unwrap()
-            .contains(cause),
+        Run(subject, lines) => {
+            let starts = "at 0 start 0\nat 0 start 1\nat 0 start 2";
+            let text = format!("chatroom-plan 1\nseed 1\nhosts 3\nend 20000000\n{starts}\n{lines}");
+            let plan = chatroom_sim::plan::Plan::parse(text.as_bytes()).unwrap();
+            has_cause(subject().verdict(&plan).unwrap(), cause)
+        }
         Sweep(options, first) => {
             let setup = Setup::new(&options.split(' ').collect::<Vec<_>>());
             let subject = setup.servers.subject().unwrap();
-            (*first..first + SEEDS).any(|seed| {
-                let run = sweep_seed(&*subject, seed, setup.profile).sometimes;
-                run.waivers()
-                    .any(|waiver| waiver.cause.to_string() == cause)
-            })
+            (*first..first + SEEDS)
+                .any(|seed| has_cause(sweep_seed(&*subject, seed, setup.profile), cause))
         }
     };
     let missed = WAIVERS

@@ -13,7 +13,7 @@ use chatroom_classic_worlds::causes::SLOW_CHANGE;
 use chatroom_classic_worlds::slow;
 use chatroom_core::ErrorCode;
 use chatroom_machine::{Duration, Instant};
-use chatroom_sim::observer::Violation;
+use chatroom_sim::observer::{Event, Violation};
 use chatroom_sim::plan::Plan;
 use chatroom_sim::sometimes::Sometimes;
 use chatroom_sim::waiver::Cause;
@@ -25,8 +25,6 @@ use std::sync::Arc;
 /// refused never takes effect.
 pub(super) const TRUE_ERRORS: &str = "true-errors";
 
-/// How long after a fault a group must work again, with fast links and disks.
-const RECOVERY: Duration = Duration::from_millis(1_600);
 /// The deadline for a reply that depends on a single replica group which is not reconfiguring, with
 /// fast links and disks. It is shorter than a request's timeout, so waiting for another agent's
 /// requests to time out is a violation.
@@ -66,9 +64,9 @@ pub(super) struct Availability {
     slow: Duration,
     /// How long one step may take without faults.
     bound: Duration,
-    /// Whether links carry so little at a time that moving a thousand buckets (hash partitions of
-    /// an agent's keys) between shards takes many seconds.
-    is_narrow: bool,
+    /// Until when links carried so little at a time that moving a thousand buckets (hash partitions
+    /// of an agent's keys) between shards takes many seconds.
+    narrow_until: Option<Instant>,
     /// The latest version of the placement table that a server has reported.
     table_version: u64,
     /// Since when no agent has been reconfiguring. `None` while one is.
@@ -88,13 +86,25 @@ impl Availability {
             faults: Faults::new(plan),
             slow: slow::allowance(plan),
             bound: PROGRESS_BOUND + slow::allowance(plan) + head_of_line_delay(plan),
-            is_narrow: plan.net.buffer < NARROW,
+            narrow_until: None,
             table_version: 0,
             settled_since: Some(Instant::ZERO),
             moments: vec![(0, Instant::ZERO)],
             restored: BTreeMap::new(),
             elected: BTreeMap::new(),
         }
+    }
+
+    pub(super) fn observe<E>(&mut self, now: Instant, event: &Event<'_, E>) {
+        if self.faults.recovery.net().buffer < NARROW {
+            self.narrow_until = Some(now + self.faults.recovery.recovery_time());
+        }
+        self.faults.observe(now, event);
+    }
+
+    /// Returns whether narrow links may still have delayed the groups at `moment`.
+    fn was_narrow(&self, moment: Instant) -> bool {
+        Some(moment) <= self.narrow_until
     }
 
     /// Records an event that `server` has emitted.
@@ -123,7 +133,7 @@ impl Availability {
 
     /// Extends an interval back by the time that a group may take to recover.
     pub(super) fn with_recovery(&self, during: &Range<Instant>) -> Range<Instant> {
-        earlier(during.start, RECOVERY + self.slow)..during.end
+        earlier(during.start, self.faults.recovery.recovery_time())..during.end
     }
 
     /// Returns whether any of `groups` may have been reconfiguring at or after `from`.
@@ -142,7 +152,7 @@ impl Availability {
         server: Option<u32>,
         during: &Range<Instant>,
     ) -> Option<Cause> {
-        let is_slow = self.slow > Duration::ZERO || self.is_narrow;
+        let is_slow = self.slow > Duration::ZERO || self.was_narrow(during.start);
         self.faults
             .exemption(groups, server, &self.with_recovery(during))
             .or_else(|| {
@@ -162,7 +172,7 @@ impl Availability {
         let recovered = self
             .faults
             .transitions()
-            .map(|at| at + RECOVERY + self.slow);
+            .map(|at| at + self.faults.recovery.recovery_time());
         let mut starts = recovered
             .filter(|at| within.contains(at))
             .chain([within.start]);
@@ -181,7 +191,9 @@ impl Availability {
         let restored = self.restored.get(&replica);
         let recently = self.with_recovery(&(request.sent..request.sent)).start;
         let elected = self.elected.get(&*request.agent);
-        self.is_narrow && restored >= Some(&request.sent) && elected >= Some(&recently)
+        self.was_narrow(request.sent)
+            && restored >= Some(&request.sent)
+            && elected >= Some(&recently)
     }
 
     /// Returns whether a request needs a replica with a slower disk than the client's server, which
@@ -250,7 +262,7 @@ impl Availability {
         let is_simple = groups
             .iter()
             .all(|group| Some(group.agent) == request.agent_id)
-            && !self.is_narrow
+            && !self.was_narrow(request.sent)
             && !self.was_changing(groups, request.sent);
         // Otherwise the reply may take a round trip through other agents.
         let limit = if is_simple {
@@ -305,7 +317,7 @@ impl Availability {
             return Ok(());
         }
         // All groups share the links, so moving buckets also delay the groups that don't change.
-        let is_congested = self.is_narrow
+        let is_congested = self.was_narrow(since)
             && self.settled_since.is_none_or(|settled| settled > due)
             && since >= earlier(due, self.bound.times(LONG_WAIT - 1));
         let exemption = self

@@ -20,7 +20,7 @@ use chatroom_core::{CloseReason, ErrorCode, NodeEvent};
 use chatroom_machine::{Conn, Instant, Machine};
 use chatroom_sim::lines::LineObserver;
 use chatroom_sim::names::{Client, Incarnation, Peer};
-use chatroom_sim::observer::{Context, DiskEvent, Event, Violation};
+use chatroom_sim::observer::{Context, Event, Violation};
 use chatroom_sim::plan::{Change, DiskFault, Plan};
 use chatroom_sim::sometimes::Sometimes;
 use chatroom_sim::waiver::{Cause, PROTOCOL};
@@ -507,37 +507,27 @@ impl Judge {
         if self.is_damaged {
             return Ok(());
         }
+        self.availability.observe(context.now, event);
+        let faults = self.availability.faults.recovery.struck();
+        if faults.iter().any(Change::corrupts_link) {
+            self.is_damaged = true;
+            self.sometimes
+                .waive(PROTOCOL, Cause::CORRUPTION, context.now);
+        }
         match event {
             Event::Started { who } => {
-                self.availability.faults.started(who.host, context.now);
                 self.has_two_handlers |= is_deployed(self.deploys, who.number);
                 for property in OF_REFERENCE.into_iter().filter(|_| self.has_two_handlers) {
                     self.sometimes.waive(property, TWO_HANDLERS, context.now);
                 }
             }
             Event::Ended { who, .. } => {
-                self.availability.faults.ended(who.host, context.now);
                 self.accepted.retain(|(of, _), _| of != who);
                 self.reference.ended(who.host.0.into(), false);
             }
-            Event::Disk {
-                who,
-                event: DiskEvent::Stored { .. },
-            } => self.availability.faults.stored(who.host, context.now),
-            Event::Change { change } => {
-                self.availability.faults.changed(context.now, change);
-                match change {
-                    Change::Disk(host, DiskFault::Lose) => {
-                        self.reference.ended(host.0.into(), true)
-                    }
-                    _ if change.corrupts_link() => {
-                        self.is_damaged = true;
-                        self.sometimes
-                            .waive(PROTOCOL, Cause::CORRUPTION, context.now);
-                    }
-                    _ => {}
-                }
-            }
+            Event::Change {
+                change: Change::Disk(host, DiskFault::Lose),
+            } => self.reference.ended(host.0.into(), true),
             Event::Opened {
                 who,
                 conn,

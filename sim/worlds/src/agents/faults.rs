@@ -1,13 +1,15 @@
-//! When each server and each link was faulty, by the plan (the run's schedule of faults) and the
-//! simulator's clock.
+//! When each server and each link was faulty. A fault excuses only the replica groups that it
+//! concerns, so these checks need more than the deadline of [`Recovery`].
 
 use super::scenario::initial_servers;
+use crate::paxos::{PROGRESS_BOUND, RECOVERY};
 use chatroom_agents::Dependency;
 use chatroom_classic_worlds::causes::{RECENT_FAULT, STATE_LOST};
 use chatroom_classic_worlds::slow;
 use chatroom_machine::{Duration, Instant};
-use chatroom_sim::names::Host;
-use chatroom_sim::plan::{Change, Connects, DiskFault, MAX_MOMENT, Plan, ScheduledChange};
+use chatroom_sim::observer::{DiskEvent, Event};
+use chatroom_sim::plan::{Change, DiskFault, MAX_MOMENT, Plan};
+use chatroom_sim::recovery::Recovery;
 use chatroom_sim::waiver::Cause;
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -18,14 +20,18 @@ const STARTUP: Instant = Instant::from_micros(100_000);
 const AFTERMATH: Duration = Duration::from_millis(400);
 /// How long a new grid needs all of its servers, with fast links and disks.
 const BOOTSTRAP: Duration = Duration::from_millis(990);
-const NO_DETOUR: Cause = Cause::new("a link was cut, and had no steady detour");
 const NEVER: Instant = Instant::from_micros(2 * MAX_MOMENT);
 
 /// The faults of one run.
 #[derive(Debug)]
 pub(super) struct Faults {
-    /// The plan without its requests, and with the faults that a trial run has added so far.
-    plan: Plan,
+    pub(super) recovery: Recovery,
+    /// How long servers may need to notice that a link carries nothing.
+    detection: Duration,
+    /// The disks that stay slow, each with its delay.
+    slow_disks: Vec<(u32, Duration)>,
+    /// When the disks last became that slow.
+    slow_since: Instant,
     /// When each server was down.
     outages: Vec<Vec<Range<Instant>>>,
     /// All faults other than outages: the two servers of the faulty link (or the faulty server
@@ -46,72 +52,18 @@ pub(super) struct Faults {
     warm_up: Duration,
 }
 
-/// How long the effect of a change lasts.
-enum Effect {
-    Harmless,
-    Momentary,
-    Until(Change),
-}
-
-fn effect(change: &Change) -> Effect {
-    Effect::Until(match *change {
-        Change::Pause(host) => Change::Resume(host),
-        Change::ExhaustDescriptors(host, true) => Change::ExhaustDescriptors(host, false),
-        Change::StopReading(client, true) => Change::StopReading(client, false),
-        Change::Cut(link) => Change::Mend(link),
-        Change::Clog(link) => Change::Unclog(link),
-        Change::Lag(link, by) if by > Duration::ZERO => Change::Lag(link, Duration::ZERO),
-        Change::Connects(link, Connects::Hang | Connects::Refused) => {
-            Change::Connects(link, Connects::Work)
-        }
-        Change::Buffer(link, 1..) => Change::Buffer(link, 0),
-        Change::Disk(host, DiskFault::Hang(true)) => Change::Disk(host, DiskFault::Hang(false)),
-        Change::Disk(host, DiskFault::Full(true)) => Change::Disk(host, DiskFault::Full(false)),
-        Change::Disk(host, DiskFault::Slow(by)) if by > Duration::ZERO => {
-            Change::Disk(host, DiskFault::Slow(Duration::ZERO))
-        }
-        Change::Stop(_) | Change::Jump(..) | Change::Reset(_) | Change::HalfOpen(_) => {
-            return Effect::Momentary;
-        }
-        // A change that terminates a server is recorded in `ended`, when the server exits.
-        Change::Start(_)
-        | Change::Kill(..)
-        | Change::Resume(_)
-        | Change::Drift(..)
-        | Change::ExhaustDescriptors(..)
-        | Change::Resize(..)
-        | Change::Mend(_)
-        | Change::Unclog(_)
-        | Change::Lag(..)
-        | Change::Connects(..)
-        | Change::Damage(..)
-        | Change::Buffer(..)
-        | Change::Disk(..)
-        | Change::Heal
-        | Change::Open(..)
-        | Change::Say(..)
-        | Change::Finish(_)
-        | Change::Leave(_)
-        | Change::StopReading(..) => return Effect::Harmless,
-    })
-}
-
-fn is_relevant(change: &Change) -> bool {
-    !matches!(change, Change::Say(..) | Change::Open(..) | Change::Heal)
-}
-
 fn overlap(one: &Range<Instant>, other: &Range<Instant>) -> bool {
     one.start <= other.end && other.start < one.end
 }
 
 impl Faults {
     pub(super) fn new(plan: &Plan) -> Self {
-        let mut plan_of_faults = plan.clone();
-        plan_of_faults
-            .events
-            .retain(|event| is_relevant(&event.change));
-        let mut faults = Self {
-            plan: plan_of_faults,
+        let slow_disks = slow::slow_disks(plan).map(|(host, by)| (host.0.into(), by));
+        Self {
+            recovery: slow::recovery(plan, RECOVERY, PROGRESS_BOUND),
+            detection: slow::times(plan).suspicion + slow::allowance(plan),
+            slow_disks: slow_disks.collect(),
+            slow_since: plan.phases.heal,
             outages: vec![
                 Some(Instant::ZERO..NEVER).into_iter().collect::<Vec<_>>();
                 plan.hosts.into()
@@ -123,79 +75,64 @@ impl Faults {
             drift: 0,
             initial_servers: initial_servers(plan).unwrap_or(plan.hosts).into(),
             warm_up: BOOTSTRAP + slow::allowance(plan).times(3),
-        };
-        faults.read_plan();
-        faults
-    }
-
-    /// Takes note of a change, which may come from a trial run.
-    pub(super) fn changed(&mut self, now: Instant, change: &Change) {
-        let is_it = |event: &ScheduledChange| (event.at, &event.change) == (now, change);
-        if is_relevant(change) && !self.plan.events.iter().any(is_it) {
-            self.plan.push(now, change.clone());
-            self.read_plan();
         }
     }
 
-    fn read_plan(&mut self) {
-        let plan = &self.plan;
+    pub(super) fn observe<E>(&mut self, now: Instant, event: &Event<'_, E>) {
+        self.recovery.observe(now, event);
+        match event {
+            Event::Started { who } => {
+                let outages = &mut self.outages[who.host.index()];
+                if let Some(outage) = outages.pop()
+                    && (outage.start > Instant::ZERO || now > STARTUP)
+                {
+                    outages.push(outage.start..now);
+                }
+            }
+            Event::Ended { who, .. } => {
+                self.outages[who.host.index()].push(now..NEVER);
+                self.sort_faults();
+            }
+            Event::Disk {
+                who,
+                event: DiskEvent::Stored { .. },
+            } => _ = self.stored.insert(who.host.0.into(), now),
+            Event::Change { change } if !matches!(change, Change::Say(..)) => self.sort_faults(),
+            _ => {}
+        }
+    }
+
+    fn sort_faults(&mut self) {
+        use DiskFault::{Full, Hang, Slow};
         self.others.clear();
         self.cuts.clear();
         self.jumps.clear();
-        let heal = plan.phases.heal;
-        let detection = slow::times(plan).suspicion + slow::allowance(plan);
-        let next = |change: &Change, from: Instant| {
-            let later = plan
-                .events
-                .iter()
-                .filter(|event| event.at >= from && event.change == *change);
-            later.map(|event| event.at).min()
-        };
-        for event in &plan.events {
-            if let Change::Jump(_, by) = event.change {
-                self.jumps.push((event.at, by));
-            } else if let Change::Drift(_, ppm) = event.change {
-                self.drift = self.drift.max(ppm.unsigned_abs().into());
-            } else if matches!(event.change, Change::Disk(_, DiskFault::Slow(_)))
-                && next(&event.change, heal).is_some()
-            {
-                // A disk that stays slow is no fault: all deadlines allow for it.
-                continue;
-            }
-            let heals = event.at < heal && event.change.client().is_none();
-            let latest = if heals { heal } else { NEVER };
-            let end = match effect(&event.change) {
-                Effect::Harmless => continue,
-                Effect::Momentary => event.at,
-                Effect::Until(repair) => next(&repair, event.at).unwrap_or(NEVER).min(latest),
-            };
-            if let [Some(one), other] = event.change.hosts() {
-                let ends = [one, other.unwrap_or(one)].map(|host| host.0.into());
-                let mut start = event.at;
-                if matches!(event.change, Change::Cut(_) | Change::Clog(_))
-                    && start + detection < end
-                {
-                    self.others
-                        .push((ends, start..start + detection + AFTERMATH));
-                    self.cuts.push((ends, start..end));
-                    start = end;
+        for fault in self.recovery.faults() {
+            let mut start = fault.began;
+            let end = fault.ended.unwrap_or(NEVER);
+            match fault.change {
+                Change::Drift(_, ppm) => {
+                    self.drift = self.drift.max(ppm.unsigned_abs().into());
+                    continue;
                 }
-                self.others.push((ends, start..end + AFTERMATH));
+                Change::Jump(_, by) => self.jumps.push((start, by)),
+                Change::Disk(_, Full(_) | Hang(_) | Slow(_)) => {}
+                // The other faults of disks matter only if they cause an outage.
+                Change::Disk(..) | Change::Damage(..) | Change::Resize(..) => continue,
+                _ => {}
             }
+            let [Some(one), other] = fault.change.hosts() else {
+                continue;
+            };
+            let ends = [one, other.unwrap_or(one)].map(|host| host.0.into());
+            let noticed = start + self.detection;
+            if matches!(fault.change, Change::Cut(_) | Change::Clog(_)) && noticed < end {
+                self.others.push((ends, start..noticed + AFTERMATH));
+                self.cuts.push((ends, start..end));
+                start = end;
+            }
+            self.others.push((ends, start..end + AFTERMATH));
         }
-    }
-
-    pub(super) fn started(&mut self, host: Host, now: Instant) {
-        let outages = &mut self.outages[host.index()];
-        if let Some(outage) = outages.pop()
-            && (outage.start > Instant::ZERO || now > STARTUP)
-        {
-            outages.push(outage.start..now);
-        }
-    }
-
-    pub(super) fn ended(&mut self, host: Host, now: Instant) {
-        self.outages[host.index()].push(now..NEVER);
     }
 
     /// Returns whether a server was down at any moment of an interval.
@@ -252,12 +189,9 @@ impl Faults {
             overlap(time, during) && ends.iter().all(|id| running.contains(id))
         };
         let mut cuts = self.cuts.iter().filter(concerns_group);
-        if self.others.iter().any(|fault| concerns_group(&fault)) {
-            Some(RECENT_FAULT)
-        } else {
-            cuts.any(|(ends, _)| !self.has_detour(*ends, during))
-                .then_some(NO_DETOUR)
-        }
+        let is_faulty = self.others.iter().any(|fault| concerns_group(&fault))
+            || cuts.any(|(ends, _)| !self.has_detour(*ends, during));
+        is_faulty.then_some(RECENT_FAULT)
     }
 
     /// Returns whether other links connected two servers throughout an interval. Servers may choose
@@ -289,27 +223,16 @@ impl Faults {
 
     /// Returns how much longer than usual each commit of a server's disk takes, throughout the run.
     pub(super) fn disk_delay(&self, server: u32) -> Duration {
-        let lasting = self
-            .plan
-            .events
-            .iter()
-            .filter(|event| event.at >= self.plan.phases.heal);
-        let delays = lasting.filter_map(|event| match event.change {
-            Change::Disk(host, DiskFault::Slow(by)) if u32::from(host.0) == server => Some(by),
-            _ => None,
-        });
+        let own = self.slow_disks.iter().filter(|(id, _)| *id == server);
+        let delays = own.map(|(_, by)| *by);
         delays.max().unwrap_or(Duration::ZERO)
-    }
-
-    pub(super) fn stored(&mut self, host: Host, now: Instant) {
-        self.stored.insert(host.0.into(), now);
     }
 
     /// Returns the [delay](Self::disk_delay) that a server knows of: none before it has written
     /// to its slow disk.
     pub(super) fn measured_disk_delay(&self, server: u32) -> Duration {
         let delay = self.disk_delay(server);
-        let has_measured = self.stored.get(&server) >= Some(&(self.plan.phases.heal + delay));
+        let has_measured = self.stored.get(&server) >= Some(&(self.slow_since + delay));
         if has_measured { delay } else { Duration::ZERO }
     }
 

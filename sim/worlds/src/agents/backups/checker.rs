@@ -3,19 +3,20 @@
 //!
 //! A backup of one simulated grid is restored into another.
 
-use super::generate::{self, KEYS};
+use super::generate::{self, KEYS, OPERATOR};
 use super::transcript::{Connection, Exchange, Transcript};
 use crate::agents::{Defect, PROGRESS};
 use chatroom_agents::backup::Manifest;
 use chatroom_agents::reasons::ALREADY_RESTORED;
-use chatroom_classic_worlds::causes::RECENT_FAULT;
 use chatroom_machine::{Duration, Instant, Machine};
 use chatroom_sim::engine::Engine;
 use chatroom_sim::observer::{Context, Event, Observer, Violation};
-use chatroom_sim::plan::{Phases, Plan};
+use chatroom_sim::plan::Plan;
 use chatroom_sim::random::Choice;
+use chatroom_sim::recovery::Recovery;
 use chatroom_sim::sometimes::Sometimes;
 use chatroom_sim::waiver::Cause;
+use std::collections::BTreeMap;
 
 /// Property: a backup has exactly the writes up to some instant after it was requested.
 const POINT_IN_TIME: &str = "point-in-time";
@@ -25,9 +26,8 @@ const RESTORED_ONCE: &str = "restored-once";
 const FRESH_IDS: &str = "fresh-ids";
 /// A backup must succeed if it is requested this long after the last fault, and every replica group
 /// has a majority.
-const RECOVERY: Duration = Duration::from_millis(10_000);
-/// A run must last this long after a backup was requested. Otherwise shrinking would turn any
-/// failure into a backup that had no time to finish.
+const RECOVERY: Duration = Duration::from_millis(2_500);
+/// How long a backup may take.
 const BACKUP_TIME: Duration = Duration::from_millis(2_000);
 const NO_REPLY: &str = "no reply";
 const ALONE: Cause = Cause::new("a backup was taken without a quorum");
@@ -58,7 +58,9 @@ pub(super) struct Checker {
     transcript: Transcript,
     choice: Choice,
     variant: u64,
-    phases: Phases,
+    recovery: Recovery,
+    /// When operators sent requests, and why those need not have succeeded, if they need not.
+    excuses: BTreeMap<Instant, Option<Cause>>,
     /// Whether the servers that the plan leaves running are certain to be a majority of every
     /// group.
     keeps_quorums: bool,
@@ -108,13 +110,14 @@ impl Checker {
             transcript: Transcript::default(),
             choice: Choice::seed(plan.seed).on("restore"),
             variant: generate::variant(plan),
-            phases: plan.phases,
+            recovery: Recovery::new(plan, RECOVERY).needing(1),
+            excuses: BTreeMap::new(),
             keeps_quorums: generate::keeps_quorums(plan),
             sometimes: Sometimes::new(),
         }
     }
 
-    fn check_backups(&mut self) -> Result<(), Violation> {
+    fn check_backups(&mut self, end: Instant) -> Result<(), Violation> {
         let transcript = std::mem::take(&mut self.transcript);
         let history = transcript.exchanges();
         let mut backups = Vec::new();
@@ -133,12 +136,12 @@ impl Checker {
                     parts: parts.map(Vec::from).collect(),
                 });
             } else {
-                let cause = if *asked_at < self.phases.heal + RECOVERY {
-                    RECENT_FAULT
+                let cause = if let Some(&Some(cause)) = self.excuses.get(asked_at) {
+                    cause
                 } else if !self.keeps_quorums {
                     Cause::TOO_FEW_SERVERS
                 } else {
-                    let is_recent = self.phases.end < *asked_at + BACKUP_TIME;
+                    let is_recent = end < *asked_at + BACKUP_TIME;
                     require(ending == NO_REPLY && is_recent, PROGRESS, || {
                         format!("a backup with a majority of each group ended with: {ending}")
                     })?;
@@ -148,11 +151,12 @@ impl Checker {
                 self.sometimes.hit("a backup was interrupted");
             }
         }
+        let is_amid_work = |backup: &Backup| backup.asked_at < generate::LAST_WORK;
         let at_rest = backups
             .iter()
-            .find(|backup| !backup.is_alone && backup.asked_at >= self.phases.heal + RECOVERY);
+            .find(|backup| !backup.is_alone && !is_amid_work(backup));
         for backup in &backups {
-            let checked = if backup.asked_at < self.phases.heal {
+            let checked = if is_amid_work(backup) {
                 self.check_backup(backup, &history)
             } else if let Some(older) = at_rest
                 && backup.has_note("missing: all of sink")
@@ -386,8 +390,20 @@ impl<M: Machine> Observer<M> for Checker {
         context: &Context<'_, M>,
         event: &Event<'_, M::Event>,
     ) -> Result<(), Violation> {
-        if matches!(event, Event::Over) {
-            return self.check_backups();
+        let now = context.now;
+        self.recovery.observe(now, event);
+        match event {
+            Event::Over => return self.check_backups(now),
+            Event::ClientSent { client, .. } if client.number >= OPERATOR => {
+                self.excuses.entry(now).or_default();
+            }
+            // It changes the layout of the agents.
+            Event::ClientSent { client, .. } if client.number > 0 => self.recovery.disturb(now),
+            _ => {}
+        }
+        let recent = self.excuses.iter_mut().rev();
+        for (sent, cause) in recent.take_while(|(sent, _)| now <= **sent + BACKUP_TIME) {
+            *cause = cause.or(self.recovery.why_not_recovered(*sent));
         }
         self.transcript.observe(context, event)
     }

@@ -19,6 +19,8 @@ pub(super) const OPERATOR: u8 = 2;
 pub(super) const KEYS: u64 = 5;
 const WARM_UP: u64 = 2_500;
 const HEAL: u64 = 6_500;
+/// Later backups find the agents at rest.
+pub(super) const LAST_WORK: Instant = at(HEAL);
 /// When a plan may lose a server for good, after its last backup with a quorum.
 const LOSS: u64 = 20_000;
 /// How many backups are taken amid faults. Each may follow a change to a new layout.
