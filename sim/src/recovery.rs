@@ -13,7 +13,7 @@ mod effects;
 #[cfg(test)]
 mod tests;
 
-use crate::names::Host;
+use crate::names::{Client, Host};
 use crate::observer::Event;
 use crate::plan::{Change, DiskFault, Net, Plan};
 use crate::waiver::Cause;
@@ -63,7 +63,11 @@ pub struct Recovery {
 /// What decides whether a fault has an effect.
 #[derive(Clone, Debug, Default)]
 struct Hosts {
-    count: u16,
+    /// The size of the grid, if its servers can be told of another.
+    size: Option<u16>,
+    /// The default size of a link's buffer.
+    buffer: u32,
+    connected: BTreeSet<Client>,
     running: BTreeSet<Host>,
     /// The hosts whose servers have read or written their disks.
     with_disks: BTreeSet<Host>,
@@ -81,7 +85,7 @@ impl Recovery {
             needed: usize::from(plan.hosts) / 2 + 1,
             tolerated: Vec::new(),
             hosts: Hosts {
-                count: plan.hosts,
+                buffer: plan.net.buffer,
                 ..Hosts::default()
             },
             net: plan.net,
@@ -99,6 +103,13 @@ impl Recovery {
     #[must_use]
     pub fn needing(mut self, servers: u16) -> Self {
         self.needed = servers.into();
+        self
+    }
+
+    /// Sets the size of the grid, if its servers act on [`Change::Resize`]. Any other size is a fault.
+    #[must_use]
+    pub fn resizing(mut self, size: Option<u16>) -> Self {
+        self.hosts.size = size;
         self
     }
 
@@ -138,6 +149,7 @@ impl Recovery {
                 self.end(now, |fault| effects::ends_with_exit(fault, who.host));
             }
             Event::Disk { who, .. } if self.hosts.with_disks.insert(who.host) => self.strike(),
+            Event::ClientOpened { client, .. } => _ = self.hosts.connected.insert(client),
             Event::ClientSent { .. } => self.last_request = now,
             _ => {}
         }
@@ -153,6 +165,7 @@ impl Recovery {
         if change == Change::Heal {
             if let Some(net) = self.repaired_net.take() {
                 self.net = net;
+                self.hosts.buffer = net.buffer;
                 self.disturb(now);
                 has_repaired = true;
             }
@@ -178,9 +191,12 @@ impl Recovery {
             self.lasting.push(fault);
             self.strike();
         } else {
+            // A server notices what has happened to its files by exiting, or when it starts.
+            if !matches!(fault.change, Change::Disk(..)) {
+                self.disturb(now);
+            }
             self.struck.push(fault.change.clone());
             self.past.push(fault);
-            self.disturb(now);
         }
     }
 

@@ -11,8 +11,8 @@ use crate::engine::{Engine, INVARIANT, Outcome, World};
 use crate::generate::{Profile, trial};
 use crate::observer::{Observer, Violation};
 use crate::plan::{
-    FLOOD_LIMIT_NOTE, HEAL_NET_NOTE, INVARIANT_INTERVAL_NOTE, Plan, PlanError, SAVED_FOR_NOTE,
-    SPLIT_BATCHES_NOTE,
+    FLOOD_LIMIT_NOTE, HEAL_NET_NOTE, INVARIANT_INTERVAL_NOTE, Phases, Plan, PlanError,
+    SAVED_FOR_NOTE, SPLIT_BATCHES_NOTE,
 };
 use crate::shrink::{Budget, Shrunk, shrink, shrink_before};
 use crate::sometimes::Sometimes;
@@ -377,10 +377,26 @@ fn shrink_as_it_is(
     match &original {
         Some(verdict) => {
             let failed_at = Instant::from_micros(verdict.simulated);
-            shrink_before(plan, failed_at, budget, &is_exhausted, &mut fails)
+            let mut shrunk = shrink_before(plan, failed_at, budget, &is_exhausted, &mut fails);
+            restore_phases(subject, &mut shrunk.plan, plan.phases);
+            shrunk
         }
         None if property == FLOOD => shrink_flood(plan, budget, &is_exhausted, &mut fails),
         None => shrink(plan, budget, &mut fails),
+    }
+}
+
+/// Gives a plan that fails before its end the phases that it had before shrinking. The failing run
+/// stays the same, and correct servers get the time that their checks at the end need.
+fn restore_phases(subject: &dyn AnySubject, plan: &mut Plan, phases: Phases) {
+    let failure = |plan: &Plan| {
+        let verdict = subject.verdict(plan).ok()?;
+        Some((verdict.violation?.property, verdict.simulated))
+    };
+    let mut longer = plan.clone();
+    longer.phases = phases;
+    if longer != *plan && failure(&longer) == failure(plan) {
+        *plan = longer;
     }
 }
 

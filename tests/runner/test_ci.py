@@ -41,7 +41,7 @@ class Table(unittest.TestCase):
     def test_every_script_is_run_by_a_step(self):
         scripts = {path.name for path in (ROOT / ".ci").iterdir() if path.is_file() and os.access(path, os.X_OK)}
         commands = " ".join(step.command for step in STEPS)
-        self.assertEqual(scripts - set(re.findall(r"\.ci/([\w-]+)", commands)), {"run", "release", "unpack"})
+        self.assertEqual(scripts - set(re.findall(r"\.ci/([\w-]+)", commands)), {"run", "release", "sweep", "unpack"})
 
     def test_each_deferred_test_has_its_step(self):
         self.assertLessEqual({each.except_in for each in skips.ALLOWED}, {None, *names(STEPS)})

@@ -76,6 +76,7 @@ impl<P: Protocol> Checker<P> {
         {
             cases.waive(SAVED_PROPERTY, NO_SUCH_PROPERTY, Instant::ZERO);
         }
+        let heal = Some(plan.phases.heal).filter(|heal| *heal < plan.phases.end);
         Self {
             is_waived: false,
             tolerates_lost_disks: simulation.faults.lost_disks > 0,
@@ -88,9 +89,10 @@ impl<P: Protocol> Checker<P> {
             lines: ByLine::default(),
             recovery: Recovery::new(plan, simulation.recovery_time)
                 .answering_within(simulation.recovery_time)
+                .resizing(P::RESIZES.then_some(plan.hosts))
                 .needing(simulation.faults.needed_servers(plan.hosts)),
-            unanswered: Unanswered::new(plan.phases.heal),
-            unloaded: plan.phases.heal + simulation.recovery_time,
+            unanswered: Unanswered::new(heal),
+            unloaded: heal.unwrap_or(Instant::ZERO) + simulation.recovery_time,
             // Only a panic that unwinds can be a mere warning.
             recovers_when_idle: simulation
                 .recovers_when_idle
@@ -220,8 +222,9 @@ impl<P: Protocol> Checker<P> {
         if has_restarted || !self.recovery.struck().is_empty() {
             self.unanswered.clear();
         }
-        self.unanswered.observe(now, event);
-        if now < self.unloaded || self.recovery.why_not_recovered(now).is_some() {
+        let has_recovered = self.recovery.why_not_recovered(now).is_none();
+        self.unanswered.observe(now, has_recovered, event);
+        if now < self.unloaded || !has_recovered {
             self.at_recovery = None;
         } else if self.at_recovery.is_none() {
             self.at_recovery = Some(self.answers());

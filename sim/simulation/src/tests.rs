@@ -247,9 +247,9 @@ fn liveness_is_demanded_only_of_a_majority_that_had_time_to_recover() {
     assert!(is_checked(&[(1, cut.clone()), (5, Change::Start(Host(2)))]));
     assert!(!is_checked(&[(7, Change::Start(Host(2)))]));
     assert!(!is_checked(&[(3, cut)]));
-    let [shrink, grow] = [2, 3].map(|size| Change::Resize(Host(0), size));
-    assert!(!is_checked(&[(1, shrink.clone())]));
-    assert!(is_checked(&[(1, shrink), (2, grow)]));
+    let shrink = Change::Resize(Host(0), 2);
+    // These servers do not resize.
+    assert!(is_checked(&[(1, shrink)]));
     assert!(!is_checked(&[(3, Change::Pause(Host(0)))]));
     assert!(!is_checked(&[(1, Change::Kill(Host(0), CrashMode::Fin))]));
 }

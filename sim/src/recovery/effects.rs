@@ -23,15 +23,15 @@ impl Hosts {
                 (Effect::Lasting, by > Duration::ZERO)
             }
             Change::Connects(_, outcome) => (Effect::Lasting, outcome != Connects::Work),
-            Change::Damage(_, amount) | Change::Buffer(_, amount) => (Effect::Lasting, amount > 0),
+            Change::Damage(_, share) => (Effect::Lasting, share > 0),
+            Change::Buffer(_, bytes) => (Effect::Lasting, (1..self.buffer).contains(&bytes)),
             Change::Disk(_, DiskFault::Hang(on) | DiskFault::Full(on)) => (Effect::Lasting, on),
-            Change::Resize(_, size) => (Effect::Lasting, size != self.count),
+            Change::Resize(_, size) => (Effect::Lasting, self.size.is_some_and(|own| own != size)),
 
             Change::Pause(_) | Change::Stop(_) => (Effect::Lasting, self.can_notice(change)),
             Change::Drift(_, ppm) => (Effect::Lasting, ppm != 0 && self.can_notice(change)),
-            Change::ExhaustDescriptors(_, on) | Change::StopReading(_, on) => {
-                (Effect::Lasting, on && self.can_notice(change))
-            }
+            Change::StopReading(_, on) => (Effect::Lasting, on),
+            Change::ExhaustDescriptors(_, on) => (Effect::Lasting, on && self.can_notice(change)),
 
             Change::Reset(_) | Change::HalfOpen(_) => (Effect::Momentary, self.can_notice(change)),
             Change::Jump(_, by) => (
@@ -62,6 +62,12 @@ impl Hosts {
 
     /// Returns whether the servers that a fault concerns are running, with a disk if it needs one.
     pub(super) fn can_notice(&self, fault: &Change) -> bool {
+        if fault
+            .client()
+            .is_some_and(|client| !self.connected.contains(&client))
+        {
+            return false;
+        }
         let needs_disk = matches!(fault, Change::Disk(..));
         fault.hosts().iter().flatten().all(|host| {
             self.running.contains(host) && (!needs_disk || self.with_disks.contains(host))

@@ -36,7 +36,7 @@ fn after(has_disks: bool, lines: &[(u64, &str)]) -> Recovery {
         text += &format!("at {} {line}\n", seconds * SECOND);
     }
     let plan = Plan::parse(text.as_bytes()).unwrap();
-    let mut recovery = Recovery::new(&plan, Duration::from_micros(2 * SECOND));
+    let mut recovery = Recovery::new(&plan, Duration::from_micros(2 * SECOND)).resizing(Some(3));
     for event in &plan.events {
         let mut observe = |each: Event<'_, ()>| recovery.observe(event.at, &each);
         let who = |host| Incarnation { host, number: 0 };
@@ -98,11 +98,23 @@ fn a_fault_of_an_unused_disk_excuses_nothing() {
         "flip-bit 0 1",
     ] {
         assert_eq!(after(true, &[(5, fault)]).struck().len(), 1, "{fault}");
-        assert_eq!(after(false, &[(5, fault)]).deadline(), Ok(at(2)), "{fault}");
+        let diskless = after(false, &[(5, fault)]);
+        assert_eq!(
+            (diskless.struck(), diskless.deadline()),
+            (&[][..], Ok(at(2))),
+            "{fault}"
+        );
     }
-    assert_eq!(after(true, &[(5, "restore-disk 0")]).deadline(), Ok(at(2)));
+    assert_eq!(after(true, &[(5, "restore-disk 0")]).struck(), []);
     let restored = after(true, &[(1, "copy-disk 0"), (5, "restore-disk 0")]);
-    assert_eq!(restored.deadline(), Ok(at(7)));
+    assert_eq!(restored.struck().len(), 1);
+}
+
+#[test]
+fn a_change_that_harms_nobody_excuses_nothing() {
+    for line in ["buffer 0=1 1000000", "deaf 1/7 on", "mend 0=1", "resume 0"] {
+        assert_eq!(after(true, &[(5, line)]).deadline(), Ok(at(2)), "{line}");
+    }
 }
 
 #[test]

@@ -33,7 +33,7 @@ const AMBIGUOUS_REPLIES: Cause =
 
 /// How long after the last fault the chain must be repaired: the time to notice a silent death, to
 /// start a new chain, and for all to join it.
-const REPAIR: Duration = Duration::from_millis(3_500);
+pub(super) const REPAIR: Duration = Duration::from_millis(3_500);
 /// How long a repaired chain may take to reply.
 const ANSWER: Duration = Duration::from_millis(800);
 

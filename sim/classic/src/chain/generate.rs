@@ -2,8 +2,9 @@
 //! in advance and can't know the head or the tail, so the clients of all servers send requests at
 //! nearly the same moments, and most are redirected to another server.
 
+use super::checker::REPAIR;
 use chatroom_core::MASTERS;
-use chatroom_machine::ListenerId;
+use chatroom_machine::{Instant, ListenerId};
 use chatroom_sim::generate::{Commands, END, MS, PlanBuilder, Profile};
 use chatroom_sim::names::Host;
 use chatroom_sim::plan::{Change, Plan};
@@ -79,6 +80,10 @@ impl Commands for Clients {
         let at = builder.heal + END - 1_000 * MS;
         builder.open(host, 1, at - 100 * MS);
         builder.say(host, 1, at, b"get s0\nget s1\n".to_vec());
+        if builder.families.crash {
+            // These requests may trigger a crash that is still armed.
+            builder.plan.phases.end = Instant::from_micros(builder.heal + END) + REPAIR;
+        }
         // An update makes all earlier ones stable, which would hide that they were stuck.
         if builder.choice.on("last update").chance(500) {
             builder.say(host, 1, at, format!("add s0 last{host}\n").into_bytes());

@@ -531,15 +531,10 @@ impl Judge {
             self.sometimes.excuse(TERMINATION, TWO_GRIDS, context.now);
             outsiders.insert(*host);
         }
-        for (Client { host, .. }, (song, said, sent)) in &self.unanswered {
-            if outsiders.contains(host) {
-                continue;
-            }
-            let Some(cause) = self.recovery.why_not_recovered(*sent) else {
-                let text = format!("server {host} did not answer the add of {song}");
-                return Violation::unless(false, TERMINATION, [*said], || text);
-            };
-            self.sometimes.excuse(TERMINATION, cause, context.now);
+        for (Client { host, .. }, (song, said, _)) in &self.unanswered {
+            Violation::unless(outsiders.contains(host), TERMINATION, [*said], || {
+                format!("server {host} did not answer the add of {song}")
+            })?;
         }
         Ok(())
     }
@@ -558,11 +553,10 @@ impl<P: Replica> LineObserver<Node<P>> for Judge {
             *self.requests.entry(request.clone()).or_default() += 1;
             self.asked.entry(client).or_default().push_back(request);
         }
-        if client.number == LAST {
-            let line = String::from_utf8_lossy(line);
-            let song = line.split(' ').nth(1).unwrap_or_default();
+        let line = String::from_utf8_lossy(line);
+        if let (LAST, ["add", song, _]) = (client.number, &*line.split(' ').collect::<Vec<_>>()) {
             self.unanswered
-                .insert(client, (song.to_owned(), context.step, context.now));
+                .insert(client, ((*song).to_owned(), context.step, context.now));
         }
         Ok(())
     }
@@ -578,8 +572,12 @@ impl<P: Replica> LineObserver<Node<P>> for Judge {
         let unknown = line.strip_prefix(b"error ") == Some(OUTCOME_UNKNOWN.as_bytes());
         // With three-phase commit, the next coordinator's clients are told its id instead.
         let announced = self.faults.is_none() && line.starts_with(b"coordinator ");
+        let last = self.unanswered.get(&client);
+        let is_early =
+            last.is_some_and(|(.., sent)| self.recovery.why_not_recovered(*sent).is_some());
         // The lead also changes when the leader's disk becomes slow.
-        if (unknown || announced) && self.slow > Duration::ZERO {
+        let replaced = (unknown || announced) && (is_early || self.slow > Duration::ZERO);
+        if replaced || line.starts_with(b"error") && is_early {
             self.unanswered.remove(&client);
         }
         if self.is_exempt(client.host) || !answers && !unknown {
@@ -601,7 +599,10 @@ impl<P: Replica> LineObserver<Node<P>> for Judge {
             return Ok(());
         };
         self.sometimes.hit("last request answered");
-        for host in (0..self.hosts).map(Host).filter(|_| committed) {
+        // A server that is paused or cut off may learn of the commit later.
+        let must_be_applied =
+            committed && (!is_early || self.faults.is_none() && self.crashes_only);
+        for host in (0..self.hosts).map(Host).filter(|_| must_be_applied) {
             let server = context.machine(host).map(Node::protocol);
             let server = server.filter(|server| server.participates() && !self.is_exempt(host));
             let shown = server.is_none_or(|server| server.playlist().contains_key(&song));
@@ -678,6 +679,7 @@ impl Judge {
             } => {
                 self.asked.remove(client);
             }
+            Event::ClientClosed { client, .. } => _ = self.unanswered.remove(client),
             Event::Over => return self.check_end(context),
             Event::Emitted {
                 who,

@@ -23,6 +23,7 @@ use chatroom_sim::random::Choice;
 use chatroom_sim::subject::{AnySubject, Judged, Subject};
 use chatroom_sim::sweep::Verdict;
 use chatroom_sim::trace::{Record, Recorder};
+use chatroom_sim::waiver::{Cause, PROTOCOL};
 use clients::{Checked, Clients, Inbox, violated};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -180,12 +181,18 @@ impl Scenario<'_> {
         };
         let result = run.check();
         let outcome = run.clients.engine.finish();
-        let mut violation = outcome.violation.or(result.err());
+        let end = self.plan.phases.end;
+        let is_cut_short = outcome.ended >= end && end < END;
+        let mut violation = outcome.violation.or(result.err().filter(|_| !is_cut_short));
         if let Some(violation) = &mut violation {
             violation.events.extend(outcome.steps.checked_sub(1));
         }
         let mut sometimes = outcome.waivers;
-        sometimes.add("refilled small disks", violation.is_none().into());
+        if is_cut_short {
+            sometimes.waive(PROTOCOL, Cause::EARLY_END, end);
+        } else if violation.is_none() {
+            sometimes.hit("refilled small disks");
+        }
         sometimes.activity = outcome.activity;
         let verdict = Verdict {
             violation,

@@ -151,6 +151,10 @@ impl Availability {
             self.observe_fault(&fault);
         }
         match *event {
+            // Such an image cannot be told from the disk of a new server.
+            Event::Change {
+                change: Change::Disk(host, DiskFault::Copy),
+            } => self.hides_old_disks |= !self.started.contains_key(host),
             Event::Started { who } => {
                 self.up.insert(who.host, who.number);
                 self.started.insert(who.host, who.number);
@@ -242,7 +246,15 @@ impl Availability {
     /// Returns whether a server is up, and still has the disk (or memory) with which it became one
     /// of these members, so that it remembers its Paxos promises.
     fn votes_among(&self, members: &Members, host: Host) -> bool {
-        let disk = members.disk(host.0.into());
+        // A service has its server's number in the upper half of its own.
+        let of_server = |disk| {
+            if disk > u32::MAX.into() {
+                disk >> 32
+            } else {
+                disk
+            }
+        };
+        let disk = members.disk(host.0.into()).map(of_server);
         self.up.get(&host).is_some_and(|incarnation| {
             if self.is_ephemeral {
                 disk == Some(u64::from(*incarnation) + 1)

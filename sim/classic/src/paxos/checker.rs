@@ -13,7 +13,6 @@ use chatroom_sim::lines::LineObserver;
 use chatroom_sim::names::{Client, Host};
 use chatroom_sim::observer::{Context, Event, Violation};
 use chatroom_sim::plan::Plan;
-use chatroom_sim::recovery::RECENT_FAULT;
 use chatroom_sim::sometimes::Sometimes;
 use chatroom_sim::waiver::PROTOCOL;
 use std::collections::BTreeMap;
@@ -286,8 +285,10 @@ impl Judge {
             cause.is_some()
         };
         if self.last.values().any(is_premature) {
-            for property in [ALIKE, DURABILITY] {
-                self.sometimes.waive(property, RECENT_FAULT, now);
+            // Without a fault, the plan simply has no final reads.
+            if let Some(cause) = recovery.why_not_recovered(self.last_message) {
+                self.sometimes.waive(ALIKE, cause, now);
+                self.sometimes.waive(DURABILITY, cause, now);
             }
             return Ok(());
         }
@@ -445,6 +446,7 @@ impl Judge {
         self.availability.check_refusal(context, event)?;
         match event {
             Event::ClientOpened { client, .. } => self.readers.connect(*client),
+            Event::ClientClosed { client, .. } => _ = self.unacknowledged.remove(client),
             Event::Started { .. } if self.next > 0 => self.sometimes.hit("restarted with a log"),
             Event::Over => self.check_end(context.now)?,
             Event::Emitted {

@@ -4,6 +4,7 @@
 use super::saved_plans::causes_with_a_plan;
 use super::{Setup, assert_none};
 use chatroom_agents::{Agent, AgentType, Composition, Turn};
+use chatroom_machine::Duration;
 use chatroom_paxos::{KeyValue, Paxos};
 use chatroom_sim::linearizability::{Linearizability, Model, Reply, Request};
 use chatroom_sim::subject::{AnySubject, sweep_seed};
@@ -27,7 +28,8 @@ use Reached::{Plan, Run, Sweep};
 
 const SEEDS: u64 = 2_000;
 const AGENTS: &str = "--protocol agents";
-const READ: &str = "at 1000000 open 0/0 1\nat 1000000 say 0/0 \"get tea\\nget tea\\n\"";
+const READS: &str =
+    "at 1000000 open 0/0 1\nat 1000000 say 0/0 \"get a\\nget b\\nget c\\nget d\\n\"";
 
 const WAIVERS: &[(&str, Reached)] = &[
     (
@@ -94,10 +96,7 @@ const WAIVERS: &[(&str, Reached)] = &[
         "an agent's replicas ran different code",
         Sweep(AGENTS, 731_000_020),
     ),
-    (
-        "an unobserved decision may have changed the members",
-        Sweep("--broken half-is-enough", 0),
-    ),
+    ("an unobserved decision may have changed the members", Plan),
     (
         "another program wrote the server's files",
         Sweep(AGENTS, 731_000_161),
@@ -107,14 +106,17 @@ const WAIVERS: &[(&str, Reached)] = &[
         "one attempt of a call got `full`, and another took effect",
         Plan,
     ),
-    ("servers that progress may depend on were down", Plan),
+    (
+        "servers that progress may depend on were down",
+        Run(chain, "at 9 kill 0 fin\nat 9 kill 1 fin\nat 9 kill 2 fin"),
+    ),
     (
         "the agent did not exist, or was removed",
         Sweep(AGENTS, 731_000_002),
     ),
     (
         "the agent handled a request without replying",
-        Run(mute_agent, READ),
+        Run(mute_agent, READS),
     ),
     (
         "the merge of two grids may need a server that was down",
@@ -131,7 +133,7 @@ const WAIVERS: &[(&str, Reached)] = &[
     ),
     (
         "the search for a linearization exceeded its budget",
-        Run(simulation, READ),
+        Run(simulation, READS),
     ),
     (
         "the simulation has no property of that name",
@@ -150,21 +152,27 @@ fn chain() -> Box<dyn AnySubject> {
 /// Returns a simulation of the store whose search for a linearization gives up at once.
 fn simulation() -> Box<dyn AnySubject> {
     #[derive(Clone, PartialEq, Eq, Hash)]
-    struct Constant;
+    struct Flag(bool);
 
-    impl Model for Constant {
-        type Operation = ();
-        type Output = ();
+    impl Model for Flag {
+        /// Whether it raises the flag, or only reads it.
+        type Operation = bool;
+        type Output = bool;
 
-        fn apply(&mut self, (): &()) {}
+        fn apply(&mut self, raises: &bool) -> bool {
+            let old = self.0;
+            self.0 |= raises;
+            old
+        }
     }
 
-    let request = |_: &str| Request::Operation(String::new(), ());
-    let checker = Linearizability::new(Constant, request, |_| Reply::Output(()));
+    let request = |line: &str| Request::Operation(String::new(), line == "get a");
+    let checker = Linearizability::new(Flag(false), request, |_| Reply::Output(false));
     let simulation = Simulation::<Paxos<KeyValue>>::new(|_, _| "get tea");
     Box::new(simulation.linearizable(checker.with_budget(0)))
 }
 
+/// Returns servers whose agent puts its reply to `get a` off.
 fn mute_agent() -> Box<dyn AnySubject> {
     #[derive(Clone, Debug, Default, Hash)]
     struct Mute;
@@ -172,7 +180,13 @@ fn mute_agent() -> Box<dyn AnySubject> {
     impl Agent for Mute {
         const MESSAGES: &'static [&'static str] = &["get KEY"];
 
-        fn handle(&mut self, _: &mut Turn<'_>, _: &[u8]) {}
+        fn handle(&mut self, turn: &mut Turn<'_>, message: &[u8]) {
+            if message == b"get a" {
+                turn.wake(Duration::from_millis(60_000), turn.sender().to_bytes());
+            } else {
+                turn.reply("none");
+            }
+        }
 
         fn snapshot(&self, _: &mut Vec<u8>) {}
 
@@ -213,6 +227,8 @@ fn every_waiver_is_listed() {
         } else if path.extension().is_some_and(|ending| ending == "rs") {
             let source = fs::read_to_string(&path).unwrap();
             let source = source.replace(": Self = Self::new(\"", "Cause::new(\"");
+            // `Cluster::waive` passes on a user's cause.
+            let source = source.replace("Cause::new(cause)", "");
             for call in source.split("Cause::new(").skip(1) {
                 causes.insert(call.split('"').nth(1).unwrap().to_owned());
             }

@@ -153,3 +153,18 @@ fn nearly_every_generated_run_is_judged() {
         assert_eq!(run.waivers().next(), None, "seed {seed}");
     }
 }
+
+#[test]
+fn a_plan_without_a_heal_has_requests_after_the_recovery() {
+    let simulation = Simulation::<Counter>::new(|id, _| id)
+        .always("answered", |cluster| assert_eq!(cluster.unanswered(), 0))
+        .eventually("served", |cluster| {
+            assert_eq!(cluster.replies_after_recovery(), ["ok"])
+        });
+    let violated = |simulation: &Simulation<Counter>, at: u64| {
+        let plan = plan(&format!("at 9 open 0/0 1\nat {at} say 0/0 \"1\\n\""));
+        Some(simulation.verdict(&plan).unwrap().violation?.property)
+    };
+    assert_eq!(violated(&simulation, 1_000_000), Some("served"));
+    assert_eq!(violated(&simulation, 9_000_000), Some("answered"));
+}

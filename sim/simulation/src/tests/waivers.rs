@@ -84,7 +84,7 @@ fn a_saved_plan_fails_unless_its_property_is_checked() {
     let simulation = || tickets().eventually("calm", |_| {});
     let saved = |lines| plan(&format!("note saved-for calm\n{lines}")).to_string();
     simulation().assert_plan_passes(&saved(""));
-    let patient = simulation().recovery_time(Duration::from_millis(5_000));
+    let patient = simulation().recovery_time(Duration::from_millis(6_000));
     for (simulation, lines, cause) in [
         (
             patient,

@@ -21,8 +21,8 @@ const NO_GAP: &str = "no-gap";
 pub(super) struct Reads {
     /// The step and time at which a reply first showed each key, by agent and key.
     known: BTreeMap<(String, String), (u64, Instant)>,
-    /// The revision that created each watched key, and the step of that reply.
-    revisions: BTreeMap<String, (u64, u64)>,
+    /// The revision that created each watched key, and the step of that reply, by agent and key.
+    revisions: BTreeMap<(String, String), (u64, u64)>,
     pages: Vec<Page>,
     /// The operations on each key, by agent and key.
     calls: BTreeMap<(String, String), Vec<Call>>,
@@ -31,6 +31,7 @@ pub(super) struct Reads {
 /// The reply to a watch from revision 0.
 #[derive(Debug)]
 struct Page {
+    agent: String,
     prefix: String,
     through: u64,
     reply: String,
@@ -127,8 +128,10 @@ impl Reads {
                 keys
             }
             (["commit", "put", key, _], ["revision", revision]) => {
-                self.revisions
-                    .insert((*key).into(), (revision.parse().unwrap_or_default(), step));
+                self.revisions.insert(
+                    (exchange.request.agent.clone(), (*key).into()),
+                    (revision.parse().unwrap_or_default(), step),
+                );
                 vec![*key]
             }
             (["wait", _, "watch", "0", prefix], ["changes", through, count, ..]) => {
@@ -139,6 +142,7 @@ impl Reads {
                 });
                 self.check_missed(exchange, |known| *count == "0" && known.starts_with(prefix))?;
                 self.pages.push(Page {
+                    agent: exchange.request.agent.clone(),
                     prefix: (*prefix).into(),
                     through: through.parse().unwrap_or(u64::MAX),
                     reply: exchange.reply.into(),
@@ -176,13 +180,15 @@ impl Reads {
     /// Compares all pages with all writes, since a watcher may hear of a write before its author.
     fn check_pages(&self) -> Result<(), Violation> {
         for Page {
+            agent,
             prefix,
             through,
             reply,
             step,
         } in &self.pages
         {
-            for (key, (revision, written)) in &self.revisions {
+            let own = self.revisions.iter().filter(|((of, _), _)| of == agent);
+            for ((_, key), (revision, written)) in own {
                 let belongs = key.starts_with(prefix) && revision <= through;
                 let is_listed = reply.contains(&format!(" {revision} put {key} "));
                 Violation::unless(belongs == is_listed, NO_GAP, [*written, *step], || {

@@ -126,6 +126,10 @@ impl Checker {
                 continue;
             };
             let is_alone = command.ends_with(b"alone");
+            // Shrinking may have removed the request that begins the backup.
+            if !is_alone && !command.ends_with(b"backup") {
+                continue;
+            }
             let ending = ending(operator);
             if ending == "done" {
                 let replies = operator.read.whole.iter();
