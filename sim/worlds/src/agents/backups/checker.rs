@@ -121,13 +121,17 @@ impl Checker {
         let transcript = std::mem::take(&mut self.transcript);
         let history = transcript.exchanges();
         let mut backups = Vec::new();
+        // Shrinking may leave a backup unfinished, which keeps its server busy.
+        let mut is_abandoned = false;
         for operator in transcript.operators() {
             let Some((asked_at, command)) = operator.sent.whole.get(1) else {
+                is_abandoned = true;
                 continue;
             };
             let is_alone = command.ends_with(b"alone");
             // Shrinking may have removed the request that begins the backup.
             if !is_alone && !command.ends_with(b"backup") {
+                is_abandoned = true;
                 continue;
             }
             let ending = ending(operator);
@@ -139,6 +143,10 @@ impl Checker {
                     is_alone,
                     parts: parts.map(Vec::from).collect(),
                 });
+            } else if is_abandoned && ending.starts_with("error unavailable") {
+                continue;
+            } else if ending == NO_REPLY && operator.read.whole.len() == operator.sent.whole.len() {
+                is_abandoned = true;
             } else {
                 let cause = if let Some(&Some(cause)) = self.excuses.get(asked_at) {
                     cause
