@@ -32,6 +32,7 @@ mod early;
 mod exchanges;
 mod faults;
 mod interruptions;
+mod lossy;
 mod majority;
 mod messages;
 mod nemesis;
@@ -294,8 +295,14 @@ pub fn generate_for<C: Commands>(
         is_small,
         commands: &commands,
     };
+    let can_aim = !matches!(schedule, Schedule::Scattered | Schedule::Rollback);
+    let disk_losses = if can_aim {
+        builder.draw_aimed_losses()
+    } else {
+        0
+    };
     // A server that has lost data is as good as down until it has been replaced.
-    let loses_data = !is_small && builder.add_data_loss();
+    let loses_data = disk_losses > 0 || !is_small && builder.add_data_loss();
     let absentees = builder.draw_absentees();
     for host in (0..hosts).map(Host) {
         let begin = choice.on("life").at(host.0.into()).on("begin");
@@ -355,7 +362,12 @@ pub fn generate_for<C: Commands>(
     let scale = builder.stretch();
     builder.connect_clients();
     builder.add_notes();
-    draft::add_submitted(&mut builder.plan, choice);
+    let added = draft::submitted(choice, hosts);
+    if !added.is_empty() {
+        builder.plan.events.extend_from_slice(&added);
+        builder.replace_disks(&added);
+        builder.plan.events.sort_by_key(|event| event.at);
+    }
     if !commands.has_volumes() {
         power_cuts::withhold(&mut builder.plan);
     }
@@ -368,6 +380,7 @@ pub fn generate_for<C: Commands>(
             plan: builder.plan.clone(),
             tactic,
             has_message_faults,
+            disk_losses,
             scale,
             requests,
         });
@@ -421,6 +434,11 @@ impl<C: Commands> PlanBuilder<'_, C> {
 
     fn any_host(&self, choice: Choice) -> Host {
         faults::any_host(self.plan.hosts, choice)
+    }
+
+    /// A workload without requests has clients of its own, and usually no trial run.
+    fn has_requests(&self, choice: Choice) -> bool {
+        !self.commands.burst(0, choice, 1).is_empty()
     }
 
     /// Adds the notes that the engine reads. Saved plans without them run as they always have.

@@ -14,7 +14,9 @@
 mod parts;
 
 use crate::names::{Client, Host};
-use crate::plan::{Change, Direction, HEAL_NET_NOTE, Net, Plan, SPLIT_BATCHES_NOTE};
+use crate::plan::{
+    Change, Direction, HEAL_NET_NOTE, LOSES_DISKS_NOTE, Net, Plan, SPLIT_BATCHES_NOTE,
+};
 use crate::random::Choice;
 use chatroom_machine::{Duration, Instant};
 use parts::Parts;
@@ -118,7 +120,9 @@ pub(crate) fn shrink_before(
         if shrinker.best.repaired_net().is_none() {
             shrinker.edit(|plan| _ = plan.notes.remove(HEAL_NET_NOTE));
         }
-        shrinker.edit(|plan| _ = plan.notes.remove(SPLIT_BATCHES_NOTE));
+        for key in [SPLIT_BATCHES_NOTE, LOSES_DISKS_NOTE] {
+            shrinker.edit(|plan| _ = plan.notes.remove(key));
+        }
         shrinker.shorten();
         shrinker.round_times();
         let spent = shrinker.is_spent();

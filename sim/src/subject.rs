@@ -11,8 +11,8 @@ use crate::engine::{Engine, INVARIANT, Outcome, World};
 use crate::generate::{Profile, trial};
 use crate::observer::{Observer, Violation};
 use crate::plan::{
-    FLOOD_LIMIT_NOTE, HEAL_NET_NOTE, INVARIANT_INTERVAL_NOTE, Phases, Plan, PlanError,
-    SAVED_FOR_NOTE, SPLIT_BATCHES_NOTE,
+    FLOOD_LIMIT_NOTE, HEAL_NET_NOTE, INVARIANT_INTERVAL_NOTE, LOSES_DISKS_NOTE, Phases, Plan,
+    PlanError, SAVED_FOR_NOTE, SPLIT_BATCHES_NOTE,
 };
 use crate::shrink::{Budget, Shrunk, shrink, shrink_before};
 use crate::sometimes::Sometimes;
@@ -218,11 +218,17 @@ pub(crate) fn prepare<S: Subject>(
     subject.prepare(plan).or_else(|error| {
         // A subject may refuse notes that it does not know, and these are newer than some subjects.
         let mut plain = plan.clone();
-        match [SPLIT_BATCHES_NOTE, SAVED_FOR_NOTE, HEAL_NET_NOTE].map(|key| plain.notes.remove(key))
-        {
-            [None, None, None] => Err(error),
-            _ => subject.prepare(&plain),
+        let newer = [
+            SPLIT_BATCHES_NOTE,
+            SAVED_FOR_NOTE,
+            HEAL_NET_NOTE,
+            LOSES_DISKS_NOTE,
+        ];
+        plain.notes.retain(|key, _| !newer.contains(&key.as_str()));
+        if plain.notes == plan.notes {
+            return Err(error);
         }
+        subject.prepare(&plain)
     })
 }
 

@@ -2,12 +2,42 @@
 
 use super::{Commands, MS, PlanBuilder, WARM_UP};
 use crate::names::Host;
-use crate::plan::{Change, CrashMode, DiskFault};
+use crate::plan::{Change, CrashMode, DiskFault, LOSES_DISKS_NOTE, ScheduledChange};
 use crate::random::Choice;
 
+/// Returns the changes by which a server loses its disk, although what it has just sent arrives.
+pub(super) const fn disk_loss(host: Host) -> [Change; 2] {
+    [
+        Change::Kill(host, CrashMode::Fin),
+        Change::Disk(host, DiskFault::Lose),
+    ]
+}
+
 impl<C: Commands> PlanBuilder<'_, C> {
-    /// Adds lost disks and damaged files to some of the plans with crashes.
-    /// Returns whether it did.
+    /// Draws how many disks a trial run may take just after their servers have said something. That
+    /// is when an empty disk does harm, since a peer is about to rely on the message.
+    pub(super) fn draw_aimed_losses(&mut self) -> u64 {
+        let choice = self.choice.on("aimed losses");
+        let most = self.commands.tolerated_disk_losses();
+        if most == 0 || !self.families.crash || !choice.chance(200) || !self.has_requests(choice) {
+            return 0;
+        }
+        let count = choice.on("count").between(1, most.into());
+        self.plan.add_note(LOSES_DISKS_NOTE, count);
+        count
+    }
+
+    /// Adds the operator's actions for the disks that a trial run has taken.
+    pub(super) fn replace_disks(&mut self, added: &[ScheduledChange]) {
+        for event in added {
+            if let Change::Disk(host, DiskFault::Lose) = event.change {
+                self.commands
+                    .add_replacement(self, host, event.at.as_micros());
+            }
+        }
+    }
+
+    /// Adds lost disks and damaged files to some of the plans with crashes. Returns whether it did.
     pub(super) fn add_data_loss(&mut self) -> bool {
         if !self.families.crash {
             return false;

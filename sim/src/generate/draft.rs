@@ -26,6 +26,8 @@ pub(super) struct Draft {
     pub(super) tactic: Tactic,
     /// Whether messages may be lost, duplicated and delayed.
     pub(super) has_message_faults: bool,
+    /// How many disks the trial run may take.
+    pub(super) disk_losses: u64,
     /// The factor by which the period of faults is stretched.
     pub(super) scale: u64,
     /// Requests, each with the number of the client that may send it.
@@ -108,14 +110,10 @@ pub(super) fn offer(draft: impl FnOnce() -> Draft) {
     });
 }
 
-/// Adds the changes that a trial run has submitted for the plan of `choice`, if there are any.
-pub(super) fn add_submitted(plan: &mut Plan, choice: Choice) {
-    SLOT.with_borrow(|slot| {
-        if let Slot::Adding(key, added) = slot
-            && *key == (choice, plan.hosts)
-        {
-            plan.events.extend_from_slice(added);
-            plan.events.sort_by_key(|event| event.at);
-        }
-    });
+/// Returns the changes that a trial run has submitted for the plan of this choice and size.
+pub(super) fn submitted(choice: Choice, hosts: u16) -> Vec<ScheduledChange> {
+    SLOT.with_borrow(|slot| match slot {
+        Slot::Adding(key, added) if *key == (choice, hosts) => added.clone(),
+        Slot::Closed | Slot::Drafting(_) | Slot::Adding(..) => Vec::new(),
+    })
 }

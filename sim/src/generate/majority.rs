@@ -158,8 +158,7 @@ impl<C: Commands> PlanBuilder<'_, C> {
         let hosts = self.plan.hosts;
         let majority = Majority::draw(hosts, self.families, choice)?;
         let &outsider = majority.outsiders.first()?;
-        // A workload without requests has clients of its own, and usually no trial run.
-        if self.commands.burst(0, choice, 1).is_empty() {
+        if !self.has_requests(choice) {
             return None;
         }
         if majority.may_crash {

@@ -3,10 +3,12 @@
 //! Evaluate any change to these probabilities with `tools/bench/detection.py`.
 
 use super::aim::{Cue, Cues};
+use super::data_loss::disk_loss;
 use super::draft::{Draft, Tactic};
 use super::exchanges::{Exchange, Exchanges, Rounds};
 use super::faults::{Kind, any_host};
 use super::interruptions::Interruptions;
+use super::lossy::LossyLinks;
 use super::messages::message_fault;
 use super::traffic::{Traffic, burst_size};
 use super::trial::{Director, flight};
@@ -41,6 +43,11 @@ pub(super) struct Nemesis<'a> {
     /// Whether a server that crashes by itself may be started again.
     may_restart: bool,
     has_message_faults: bool,
+    lossy: Option<LossyLinks>,
+    /// How many more disks may be lost, and from when on.
+    disk_losses: (u64, u64),
+    /// How often each kind of message has been a cue since then.
+    cue_counts: BTreeMap<u64, u64>,
     /// The factor for all times that depend on the protocol's timeouts.
     scale: u64,
     traffic: Traffic<'a>,
@@ -77,6 +84,11 @@ impl<'a> Nemesis<'a> {
             }
             Tactic::Small(_) => unreachable!("a race directs small runs"),
         };
+        let faulty_time = plan.phases.heal.as_micros().saturating_sub(WARM_UP);
+        let first_loss = WARM_UP
+            + choice
+                .on("first loss")
+                .below(faulty_time >> choice.on("soon").below(8));
         let mut nemesis = Self {
             plan,
             generated: &draft.plan.events,
@@ -84,6 +96,9 @@ impl<'a> Nemesis<'a> {
             exchanges,
             may_restart,
             has_message_faults: draft.has_message_faults,
+            lossy: LossyLinks::draw(choice.on("lossy")).filter(|_| draft.has_message_faults),
+            disk_losses: (draft.disk_losses, first_loss),
+            cue_counts: BTreeMap::new(),
             scale: draft.scale,
             traffic: Traffic::new(&draft.requests),
             cues: Cues::new(draft.scale),
@@ -144,6 +159,7 @@ impl<'a> Nemesis<'a> {
         {
             self.schedule_change(now + 1, message_fault(cue.sender, receiver, choice));
         }
+        self.take_disk(cue, now, choice.on("loss"));
         let exchanges = self.exchanges.as_mut();
         if let Some(exchange) = exchanges.and_then(|rounds| rounds.react(cue, now, choice)) {
             self.exchange(exchange, now);
@@ -158,6 +174,28 @@ impl<'a> Nemesis<'a> {
                 habit
             };
             self.strike(cue, now, style, choice);
+        }
+    }
+
+    /// May take the disk of a server that has just sent a message. The rarer the kind, the likelier.
+    fn take_disk(&mut self, cue: &Cue, now: u64, choice: Choice) {
+        let (left, earliest) = self.disk_losses;
+        if left == 0 || cue.receiver.is_none() {
+            return;
+        }
+        let count = self.cue_counts.entry(cue.kind).or_default();
+        *count += 1;
+        let back = now + 1 + self.scale * Kind::Crash.length(choice);
+        let has_time = now >= earliest && back < self.plan.phases.heal.as_micros();
+        if has_time && choice.below(4 + *count) == 0 {
+            self.disk_losses = (
+                left - 1,
+                back + self.scale * choice.on("rest").below(2_000 * MS),
+            );
+            for change in disk_loss(cue.sender) {
+                self.schedule_change(now + 1, change);
+            }
+            self.schedule_change(back, Change::Start(cue.sender));
         }
     }
 
@@ -268,6 +306,13 @@ impl<M: Machine> Observer<M> for Nemesis<'_> {
                 for cue in self.cues.sent((who.host, link), bytes, now, self.describe) {
                     self.react(&cue, now, context.step);
                 }
+                let hits = self
+                    .lossy
+                    .as_mut()
+                    .map(|lossy| lossy.sent(who.host, link, bytes));
+                for change in hits.into_iter().flatten().filter(|_| now >= WARM_UP) {
+                    self.schedule_change(now + 1, change);
+                }
             }
             Event::Emitted { who, event, .. } => {
                 if let Some(cue) = self.cues.emitted(who.host, event, now) {
@@ -285,7 +330,12 @@ impl<M: Machine> Observer<M> for Nemesis<'_> {
             }
             Event::Opened {
                 who, link, peer, ..
-            } => self.cues.opened(who.host, link, peer),
+            } => {
+                self.cues.opened(who.host, link, peer);
+                if let Some(lossy) = &mut self.lossy {
+                    lossy.opened(who.host, link, peer);
+                }
+            }
             Event::ClientOpened { client, .. } => self.traffic.opened(client),
             Event::ClientLost { client, .. } | Event::ClientClosed { client, .. } => {
                 self.traffic.closed(client)

@@ -86,7 +86,7 @@ impl<'a> Race<'a> {
             describe,
             choice,
             scale: draft.scale,
-            steps: Steps::new(plan, material, draft.has_message_faults, choice),
+            steps: Steps::new(plan, material, draft, choice),
             step_count: choice.on("steps").between(2, most),
             begins_at_once: material.earliest == 0 && choice.on("at once").chance(150),
             cues: Cues::new(draft.scale),

@@ -4,6 +4,8 @@
 //! Evaluate any change to these probabilities with `tools/bench/detection.py`.
 
 use super::aim::Cue;
+use super::data_loss::disk_loss;
+use super::draft::Draft;
 use super::faults::{any_host, crash, links};
 use super::majority::Majority;
 use super::messages::message_fault;
@@ -36,12 +38,14 @@ enum Step {
     Forget,
     /// Some earlier faults end.
     Repair,
+    /// The actor restarts with an empty disk.
+    LoseDisk,
 }
 
 impl Step {
     /// Returns the kinds of steps of a run, each as many times as its weight. A run has only some of
     /// those that the plan allows, so that they repeat.
-    fn weighted(hosts: u16, material: &Material, disturbs: bool, choice: Choice) -> Vec<Self> {
+    fn weighted(hosts: u16, material: &Material, draft: &Draft, choice: Choice) -> Vec<Self> {
         let families = material.families;
         let exchanges = hosts > 2 && choice.on("exchanges").chance(400);
         let share = if exchanges { 200 } else { 600 };
@@ -56,7 +60,8 @@ impl Step {
             (Self::Exchange, exchanges, 8),
             (Self::Hold, holds, 2),
             (Self::Break, families.reset && has(Self::Break), 2),
-            (Self::Disturb, disturbs, 4),
+            (Self::Disturb, draft.has_message_faults, 4),
+            (Self::LoseDisk, draft.disk_losses > 0, 4),
             (Self::Crash, crashes, 4),
             (Self::Pause, pauses, 2),
             (Self::Forget, forgets, 3),
@@ -79,6 +84,8 @@ pub(super) struct Steps<'a> {
     hosts: Vec<Host>,
     material: &'a Material,
     weighted: Vec<Step>,
+    /// How many more disks may be lost.
+    disk_losses: u64,
     /// The requests that are left.
     writes: &'a [Vec<u8>],
     reads: &'a [Vec<u8>],
@@ -96,19 +103,15 @@ pub(super) struct Steps<'a> {
 }
 
 impl<'a> Steps<'a> {
-    pub(super) fn new(
-        plan: &Plan,
-        material: &'a Material,
-        has_message_faults: bool,
-        choice: Choice,
-    ) -> Self {
+    pub(super) fn new(plan: &Plan, material: &'a Material, draft: &Draft, choice: Choice) -> Self {
         Self {
             now: 0,
             running: BTreeSet::new(),
             unanswered: BTreeMap::new(),
             hosts: (0..plan.hosts).map(Host).collect(),
             material,
-            weighted: Step::weighted(plan.hosts, material, has_message_faults, choice),
+            weighted: Step::weighted(plan.hosts, material, draft, choice),
+            disk_losses: draft.disk_losses,
             writes: &material.writes,
             reads: &material.early_reads,
             asked: Vec::new(),
@@ -181,6 +184,12 @@ impl<'a> Steps<'a> {
                 self.make(links.map(|link| message_fault(link.from, link.to, choice)));
             }
             Step::Crash => self.crash(victim, choice),
+            Step::LoseDisk if self.disk_losses > 0 => {
+                self.disk_losses -= 1;
+                self.make(disk_loss(victim));
+                self.make([Change::Start(victim)]);
+            }
+            Step::LoseDisk => self.crash(victim, choice),
             Step::Pause => self.begin(Change::Pause(victim), Change::Resume(victim)),
             Step::Forget => {
                 let receiver = self.receiver.filter(|_| choice.on("receiver").chance(400));

@@ -37,11 +37,15 @@ pub(crate) const SPLIT_BATCHES_NOTE: &str = "split-batches";
 const CLOGS_PASS_DIALS_NOTE: &str = "clogs-pass-dials";
 /// The key of the note that sets [`Plan::repaired_net`].
 pub(crate) const HEAL_NET_NOTE: &str = "heal-repairs-net";
-pub(super) const NUMERIC_NOTES: [&str; 6] = [
+/// The key of the note that tells a world that a trial run may take disks.
+#[doc(hidden)]
+pub const LOSES_DISKS_NOTE: &str = "loses-disks";
+pub(super) const NUMERIC_NOTES: [&str; 7] = [
     CLOGS_PASS_DIALS_NOTE,
     FLOOD_LIMIT_NOTE,
     HEAL_NET_NOTE,
     INVARIANT_INTERVAL_NOTE,
+    LOSES_DISKS_NOTE,
     MOST_DOWN_NOTE,
     SPLIT_BATCHES_NOTE,
 ];

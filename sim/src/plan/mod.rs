@@ -14,8 +14,8 @@ pub(crate) use limits::{
     SPLIT_BATCHES_NOTE,
 };
 pub use limits::{
-    MAX_DRIFT, MAX_EVENTS, MAX_HOSTS, MAX_MOMENT, MAX_NOTE, MAX_NOTES, MAX_SAY, MAX_TEXT,
-    PlanError, fault,
+    LOSES_DISKS_NOTE, MAX_DRIFT, MAX_EVENTS, MAX_HOSTS, MAX_MOMENT, MAX_NOTE, MAX_NOTES, MAX_SAY,
+    MAX_TEXT, PlanError, fault,
 };
 pub use line::{excerpt, wrong};
 pub(crate) use message::MessageFault;

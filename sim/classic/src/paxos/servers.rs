@@ -10,7 +10,7 @@ use chatroom_paxos::{
 use chatroom_sim::engine::{Spawn, World};
 use chatroom_sim::generate::Profile;
 use chatroom_sim::lines::{ByLine, LineObserver};
-use chatroom_sim::plan::{Change, DiskFault, Plan, PlanError, fault};
+use chatroom_sim::plan::{Change, DiskFault, LOSES_DISKS_NOTE, Plan, PlanError, fault};
 use chatroom_sim::sometimes::Sometimes;
 use chatroom_sim::subject::Subject;
 use chatroom_sim::trace::Record;
@@ -91,7 +91,9 @@ impl Group {
             .get(MEMORY.0)
             .is_some_and(|note| note == MEMORY.1);
         let loses = |change: &Change| matches!(change, Change::Disk(_, DiskFault::Lose));
-        let initial_quorum = if plan.events.iter().any(|event| loses(&event.change)) {
+        let initial_quorum = if plan.notes.contains_key(LOSES_DISKS_NOTE)
+            || plan.events.iter().any(|event| loses(&event.change))
+        {
             InitialQuorum::All
         } else {
             InitialQuorum::Majority
