@@ -175,8 +175,8 @@ impl Commands for Clients {
     }
 
     fn tolerated_disk_losses(&self) -> u8 {
-        // Two servers need each other's vote to replace one.
-        if self.hosts > 2 { 2 } else { 0 }
+        // A majority must be left to replace them.
+        ((self.hosts - 1) / 2).min(2) as u8
     }
 
     /// Without disks, the log would be lost with a majority, and nothing could be checked after that.
