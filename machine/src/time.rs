@@ -53,6 +53,12 @@ impl Duration {
         Self(ms.saturating_mul(1000))
     }
 
+    /// Returns a duration of `secs` seconds, saturating on overflow.
+    #[must_use]
+    pub const fn from_secs(secs: u64) -> Self {
+        Self(secs.saturating_mul(1_000_000))
+    }
+
     /// Returns the length in microseconds.
     #[must_use]
     pub const fn as_micros(self) -> u64 {
@@ -128,6 +134,7 @@ mod tests {
             Duration::from_micros(2_005)
         );
         assert_eq!(duration.times(3), Duration::from_millis(6));
+        assert_eq!(duration.times(1_000), Duration::from_secs(2));
         assert_eq!(duration.times(3) - duration, Duration::from_millis(4));
         assert_eq!(duration - duration.times(3), Duration::ZERO);
     }
@@ -144,6 +151,7 @@ mod tests {
         );
         assert_eq!(Instant::ZERO.since(Instant::from_micros(9)), Duration::ZERO);
         assert_eq!(Duration::from_millis(u64::MAX).as_micros(), u64::MAX);
+        assert_eq!(Duration::from_secs(u64::MAX).as_micros(), u64::MAX);
         assert_eq!(
             Duration::from_micros(u64::MAX) + Duration::from_micros(1),
             Duration::from_micros(u64::MAX)

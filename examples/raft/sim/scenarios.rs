@@ -12,7 +12,7 @@ use chatroom_sim::subject::AnySubject;
 use clap::ValueEnum;
 
 /// Longer than any script, so that elections start only when the script moves a clock ahead.
-const ELECTION_TIMEOUT: Duration = Duration::from_millis(60_000);
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the property that a bug violates, and the steps that lead there: see [`Script::step`].
 fn scenario(bug: Bug) -> (&'static str, &'static str) {
@@ -173,7 +173,7 @@ impl Script {
                 self.add([Change::Say(client, line.into_bytes())], 100);
             }
             ("fill-batch", _) => (0..MAX_BATCH).for_each(|_| self.step("set", hosts)),
-            ("heal", []) => self.0.phases.end = self.0.phases.heal + Duration::from_millis(5_000),
+            ("heal", []) => self.0.phases.end = self.0.phases.heal + Duration::from_secs(5),
             _ => panic!("unknown step {verb} {hosts:?}"),
         }
     }
