@@ -52,10 +52,6 @@ impl Protocol for Market {
         Self { best: 0, is_moody }
     }
 
-    fn longest_command(_: &Limits) -> usize {
-        32
-    }
-
     fn parse(_: &Limits, line: &str) -> Result<u8, String> {
         line.parse().map_err(|_| "expected a number".into())
     }

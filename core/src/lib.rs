@@ -34,10 +34,6 @@
 //!         Self(0)
 //!     }
 //!
-//!     fn longest_command(_: &Limits) -> usize {
-//!         16
-//!     }
-//!
 //!     fn parse(_: &Limits, line: &str) -> Result<Command, String> {
 //!         match line {
 //!             "add" => Ok(Command::Add),

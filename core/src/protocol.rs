@@ -36,11 +36,10 @@ use core::hash::Hash;
 /// documentation](crate) has a complete example.
 ///
 /// # Required items
-/// - [`WORD`](Self::WORD) names the protocol. [`Event`](Self::Event) can be
+/// - [`WORD`](Self::WORD) names the protocol. [`Event`](Self::Event) can be `String` or
 ///   [`NoEvent`](crate::NoEvent), and [`Options`](Self::Options) can be `()`.
 /// - [`new`](Self::new) creates a server's state.
-/// - [`parse`](Self::parse) turns a client's line of at most
-///   [`longest_command`](Self::longest_command) bytes into a [`Command`](Self::Command).
+/// - [`parse`](Self::parse) turns a client's line into a [`Command`](Self::Command).
 /// - [`command`](Self::command) handles it, and answers with [`Context::reply`]. If the answer
 ///   comes later, also implement [`owes`](Self::owes).
 /// - [`message`](Self::message) handles what a peer sent with [`Context::send`] or
@@ -217,7 +216,11 @@ pub trait Protocol: Sized {
     /// unless `longest_frame` is greater. A longer request is answered with an error. If a command
     /// contains a payload to [broadcast](Context::broadcast), the payload can have at most
     /// [`Limits::text`] bytes.
-    fn longest_command(limits: &Limits) -> usize;
+    ///
+    /// The default is [`Limits::text`], which is 64 KiB unless it is configured.
+    fn longest_command(limits: &Limits) -> usize {
+        limits.text
+    }
 
     /// Returns the maximum length of a [published](Context::publish) line in bytes: at most
     /// [`Limits::watch`].

@@ -82,10 +82,6 @@ impl Protocol for Counter {
         }
     }
 
-    fn longest_command(_: &Limits) -> usize {
-        16
-    }
-
     fn parse(_: &Limits, line: &str) -> Result<Command, String> {
         match line {
             "add" => Ok(Command::Add),

@@ -49,6 +49,7 @@ mod mapped;
 mod memory;
 mod rights;
 mod storage;
+mod text_event;
 mod time;
 
 pub use checked::{Breach, Checked, Checks, Rule, Side};

@@ -58,7 +58,6 @@ type Cx<'a> = Context<'a, ServiceEvent>;
 /// #     type Options = ();
 /// #     type Command<'a> = ();
 /// #     fn new(_: &Config) -> Self { Self }
-/// #     fn longest_command(_: &Limits) -> usize { 16 }
 /// #     fn parse(_: &Limits, _: &str) -> Result<(), String> { Ok(()) }
 /// #     fn message(&mut self, _: &mut Context<'_, NoEvent>, _: u32, _: Conn, _: &[u8])
 /// #         -> Result<Receipt, CloseReason> { Ok(Receipt::Kept) }

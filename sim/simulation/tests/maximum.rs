@@ -25,10 +25,6 @@ impl Protocol for Maximum {
         Self(0)
     }
 
-    fn longest_command(_: &Limits) -> usize {
-        32
-    }
-
     fn parse(_: &Limits, line: &str) -> Result<u64, String> {
         line.parse().map_err(|_| "expected a number".into())
     }
