@@ -147,6 +147,14 @@ class Diagram(unittest.TestCase):
             self.assertGreater(self.shown(), story)
             self.check_page()
 
+    def test_a_run_without_logs_gives_their_room_to_the_texts(self):
+        data = recording("raft.html")
+        self.assertEqual(data["log"], [])
+        self.show("raft.html", is_whole=False)
+        self.assertEqual(self.browser.run("return document.getElementById('logs').offsetHeight"), 0)
+        drawn = self.browser.call("POST", "/execute/async", {"script": TEXTS, "args": []})
+        self.assertEqual([text for text, _ in drawn if text.endswith("…") and len(text) < 36], [])
+
     def test_operations_run_from_a_request_to_its_reply(self):
         data = recording("store.html")
         operations = list(zip(data["operations"][::2], data["operations"][1::2]))

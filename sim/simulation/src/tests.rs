@@ -1,4 +1,5 @@
 mod faults;
+mod picture;
 mod recovery;
 mod reports;
 mod search;

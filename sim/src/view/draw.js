@@ -7,11 +7,16 @@ const HEADS = 26, LINE = 17, FONT = "system-ui, 'Segoe UI', Roboto, 'Helvetica N
 let GUTTER = 92, MAP = 58;
 // With more named arrows in view, their names would hide them.
 const MOST_NAMES = 150;
+// In pixels: the distance between lanes that leaves room for their full names, the width of an
+// event's lane and kind, and the width of an average character.
+const READABLE_STEP = 58, BEFORE_TEXT = 156, CHARACTER = 6.5;
 // The column of a hidden lane.
 const HIDDEN = -1e6;
 let width = 0, height = 0, columns = [], wordsAt = 0, ink = {};
 // The events whose text is on the canvas, to find the one under the pointer.
 let placed = [];
+// Those of them whose text did not fit.
+const truncated = new Set();
 
 const readInk = () => {
   const style = getComputedStyle(document.documentElement);
@@ -82,7 +87,10 @@ const layOut = () => {
 const leastWords = () => Math.min(420, Math.max(width * (width < 560 ? .56 : .4), 150));
 const stepOfLanes = () => {
   const visible = Math.max(1, data.lanes.filter((_, lane) => isLaneShown(lane)).length);
-  return Math.max(30, Math.min(104, (width - GUTTER - leastWords() - 30) / visible));
+  const beside = (words) => (width - GUTTER - words - 30) / visible;
+  // Lanes move closer together to make room for long texts, as long as their names fit.
+  const roomy = Math.max(READABLE_STEP, beside(BEFORE_TEXT + longestText * CHARACTER));
+  return Math.max(30, Math.min(104, roomy, beside(leastWords())));
 };
 const showLane = (lane) => {
   const x = columns[lane];
@@ -113,7 +121,7 @@ const placeLanes = () => {
     columns.push(isLaneShown(index) ? x : HIDDEN);
     if (!isLaneShown(index)) return;
     const kind = ["plan", "host", "client"][data.sorts[index]];
-    if (x > GUTTER - step / 4 && x < wordsAt - 14) head(step < 58 ? short(lane) : lane, kind, x);
+    if (x > GUTTER - step / 4 && x < wordsAt - 14) head(step < READABLE_STEP ? short(lane) : lane, kind, x);
     x += step;
   });
   const beyond = columns.filter((x) => x !== HIDDEN && x >= wordsAt - 14).length;
@@ -385,6 +393,7 @@ const drawWords = () => {
   const narrow = width < 560, name = (word) => (narrow ? short(word) : word);
   const whoWide = Math.max(...data.lanes.map((lane) => paint.measureText(`${name(lane)}.0`).width)) + (narrow ? 6 : 10), rest = whoWide + (narrow ? 63 : 76);
   let before = "";
+  truncated.clear();
   for (const i of placed) {
     const y = yOf(i) + 4, moment = narrow ? seconds(at[i]).slice(0, -2) : seconds(at[i]);
     paint.globalAlpha = dims(i) ? .4 : 1;
@@ -400,12 +409,16 @@ const drawWords = () => {
     const who = name(whoWord(i)), kind = kindWord(i);
     paint.fillStyle = ink.soft;
     paint.fillText(who, wordsAt, y);
+    // These kinds say nothing that the text does not, so the text takes their place.
+    const indent = kind === "event" || kind === "change" ? whoWide : rest;
     paint.font = "600 12px " + FONT;
     paint.fillStyle = isCulprit[i] || dead[i] ? ink.lost : ink[["plan", "edge", "ink", "sent", "ink", "notice", "ink", "soft"][groupOf[i]]];
-    paint.fillText(kind, wordsAt + whoWide, y);
+    if (indent === rest) paint.fillText(kind, wordsAt + whoWide, y);
     paint.font = "12px " + FONT;
-    paint.fillStyle = isCulprit[i] ? ink["alarm-ink"] : ink.ink;
-    paint.fillText(fitText(textWord(i), room - rest), wordsAt + rest, y);
+    paint.fillStyle = isCulprit[i] ? ink["alarm-ink"] : kind === "change" ? ink.plan : ink.ink;
+    const text = fitText(textWord(i), room - indent);
+    if (text !== textWord(i)) truncated.add(i);
+    paint.fillText(text, wordsAt + indent, y);
   }
   paint.globalAlpha = 1;
 };

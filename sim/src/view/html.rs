@@ -1,11 +1,12 @@
 //! Renders a run as one interactive HTML file, with its data, script and style inline.
 
-use super::Page;
 use super::diagram::{Arrow, ArrowKind, BandKind, Diagram, index_of};
 use super::names::Names;
 use super::operations::operations;
+use super::{Page, text_of};
 use crate::failure::story;
 use crate::trace::{Fate, Lane, Recorder, write_json_string};
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{Display, Write};
 
@@ -65,8 +66,8 @@ pub(super) fn escaped(text: &str) -> String {
 /// words.
 struct Data<'a> {
     text: String,
-    words: Vec<&'a str>,
-    known: BTreeMap<&'a str, usize>,
+    words: Vec<Cow<'a, str>>,
+    known: BTreeMap<Cow<'a, str>, usize>,
 }
 
 impl<'a> Data<'a> {
@@ -92,7 +93,7 @@ impl<'a> Data<'a> {
         data.violation(page);
         data.log(page);
         let words = std::mem::take(&mut data.words);
-        data.list("words", words, Self::string);
+        data.list("words", words, |data, word| data.string(&word));
         data.text.push('}');
         data
     }
@@ -142,10 +143,10 @@ impl<'a> Data<'a> {
         });
     }
 
-    fn word(&mut self, word: &'a str) -> usize {
+    fn word(&mut self, word: Cow<'a, str>) -> usize {
         let words = &mut self.words;
-        *self.known.entry(word).or_insert_with(|| {
-            words.push(word);
+        *self.known.entry(word).or_insert_with_key(|word| {
+            words.push(word.clone());
             words.len() - 1
         })
     }
@@ -208,11 +209,11 @@ impl<'a> Data<'a> {
                 .map(|each| lane_index.get(&each.lane).copied()),
         );
         self.list("kind", records, |data, record| {
-            let word = data.word(record.kind);
+            let word = data.word(record.kind.into());
             let _ = write!(data.text, "{word}");
         });
-        self.list("text", records, |data, record| {
-            let word = data.word(&record.text);
+        self.list("text", 0..records.len(), |data, index| {
+            let word = data.word(text_of(page.recorder, index));
             let _ = write!(data.text, "{word}");
         });
         self.options(

@@ -14,6 +14,8 @@ pub use svg::{MAX_ROWS, svg};
 use crate::observer::Violation;
 use crate::plan::Plan;
 use crate::trace::{Record, Recorder};
+use crate::wire::is_upkeep;
+use std::borrow::Cow;
 
 /// The run to display, with further information about it.
 #[derive(Clone, Copy)]
@@ -27,7 +29,8 @@ pub struct Page<'a> {
     /// The violation, if there is one.
     pub violation: Option<&'a Violation>,
     /// Returns the entry that a record adds to its host's log, if there is one. The logs are shown
-    /// beside the diagram, and start empty for each incarnation. See [`events`].
+    /// beside the diagram if any has an entry, and start empty for each incarnation. See
+    /// [`events`].
     pub log: &'a dyn Fn(&Record) -> Option<String>,
     /// Further information as pairs of a name and a value, such as the command that repeats the
     /// run.
@@ -39,4 +42,20 @@ pub struct Page<'a> {
 #[must_use]
 pub fn events(record: &Record) -> Option<String> {
     (record.kind == "event").then(|| record.text.clone())
+}
+
+/// Returns the text to show for a record. If the protocol's messages share a read or write with the
+/// core's own lines, such as a heartbeat, it has only the messages, like the report.
+fn text_of(recorder: &Recorder, index: usize) -> Cow<'_, str> {
+    let text = &recorder.records[index].text;
+    let bytes = recorder.payloads.get(&index).map_or(&[][..], |bytes| bytes);
+    // If a line began in an earlier read, only the text has its beginning.
+    let has_upkeep = || {
+        let mut lines = bytes.split_inclusive(|byte| *byte == b'\n');
+        lines.any(is_upkeep) || is_upkeep(text.as_bytes())
+    };
+    match recorder.messages.as_ref().and_then(|all| all.get(&index)) {
+        Some(messages) if recorder.is_whole() && has_upkeep() => messages.join(" | ").into(),
+        _ => text.into(),
+    }
 }

@@ -47,7 +47,9 @@ const GROUPS = [
   { name: "Heartbeats", colour: "faint", kinds: [] },
 ];
 const NOISE = GROUPS.length - 2, BEATS = GROUPS.length - 1;
-const isBeat = data.words.map((word) => /^(ping \d+\\n)+$/.test(word));
+// Servers exchange pings and the versions of their disks below any protocol. A client may send the same words.
+const isBeatText = data.words.map((word) => /^((ping \d+|age [\d./-]+)\\n)+$/.test(word));
+const isBeat = (i) => isBeatText[textOf[i]] && data.sorts[laneOf[i]] !== 2 && data.sorts[peerOf[i]] !== 2;
 const culprits = data.violation?.events ?? [];
 const groupOfWord = (word) => Math.max(0, GROUPS.findIndex((group) => group.kinds.includes(word)));
 const groupOf = new Uint8Array(count);
@@ -62,7 +64,7 @@ const dead = new Uint8Array(count);
   const opened = new Set();
   for (let i = 0; i < count; i++) if (["opened", "refused"].includes(data.words[kindOf[i]])) opened.add(linkOf[i]);
   for (let i = 0; i < count; i++) {
-    groupOf[i] = isBeat[textOf[i]] && !culprits.includes(i) ? BEATS : groups.get(kindOf[i]);
+    groupOf[i] = isBeat(i) && !culprits.includes(i) ? BEATS : groups.get(kindOf[i]);
     const dialled = ["dialling", "dial-failed", "closed"].includes(data.words[kindOf[i]]);
     if (dialled && linkOf[i] >= 0 && !opened.has(linkOf[i]) && !culprits.includes(i)) groupOf[i] = NOISE;
     // An event that the server emits at the same moment belongs to the failed dial.
@@ -152,6 +154,8 @@ const state = {
 let shown = new Int32Array(0), rank = new Int32Array(count + 1), matches = new Int32Array(0);
 const matching = new Uint8Array(count);
 let cone = null;
+// The number of characters in the longest text that is shown.
+let longestText = 0;
 
 const findMatches = () => {
   const words = state.words.toLowerCase().split(/\s+/).filter((word) => word && word !== "-");
@@ -184,6 +188,7 @@ const refilter = () => {
   rank[count] = list.length;
   shown = Int32Array.from(list);
   matches = Int32Array.from(found);
+  longestText = list.reduce((most, i) => Math.max(most, textWord(i).length), 0);
   state.searching = searching;
 };
 const isShown = (i) => rank[i + 1] > rank[i];

@@ -244,7 +244,7 @@ const eventNear = (x, y) => {
 };
 const showTip = (i, x, y) => {
   const tip = $("tip");
-  tip.hidden = i < 0 || x >= wordsAt - 8;
+  tip.hidden = i < 0 || (x >= wordsAt - 8 && !truncated.has(i));
   if (tip.hidden) return;
   tip.textContent = `${seconds(at[i])}  ${describe(i)}`;
   tip.style.left = `${Math.min(x + 14, width - 200)}px`;
@@ -364,6 +364,7 @@ const showHead = () => {
   $("culprits").replaceChildren(...buttons);
 };
 
+$("logs").hidden = data.log.length === 0;
 readInk();
 showHead();
 refilter();

@@ -1,9 +1,9 @@
 //! Renders a run as SVG, with a column for each lane, a row for each record with its text beside
 //! it, and time running downwards.
 
-use super::Page;
 use super::diagram::{Arrow, ArrowKind, Band, BandKind, Diagram, index_of};
 use super::html::escaped;
+use super::{Page, text_of};
 use crate::trace::{Lane, Record};
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -62,8 +62,8 @@ impl<'a> Picture<'a> {
             None => records.len().min(MAX_ROWS),
         };
         let rows = end.saturating_sub(MAX_ROWS)..end;
-        let texts = records[rows.clone()].iter();
-        let longest = texts.map(|record| record.text.chars().count().min(SHOWN));
+        let texts = rows.clone().map(|index| text_of(page.recorder, index));
+        let longest = texts.map(|text| text.chars().count().min(SHOWN));
         let words = longest.max().unwrap_or(0).max(30) * CHARACTER;
         let diagram = Diagram::new(page.plan, page.recorder);
         let busy: BTreeSet<Lane> = records.iter().map(|record| record.lane).collect();
@@ -397,7 +397,7 @@ impl<'a> Picture<'a> {
         let words = self.words_x();
         let kind = words + WHO;
         let text_x = words + WHO + KIND;
-        let what = escaped(&cut(&record.text, SHOWN));
+        let what = escaped(&cut(&text_of(self.page.recorder, index), SHOWN));
         let class = if marked { " marked" } else { "" };
         let incarnation = record
             .incarnation
