@@ -19,7 +19,9 @@ use chatroom_sim::generate::Profile;
 use chatroom_sim::observer::Violation;
 use chatroom_sim::plan::{MAX_TEXT, Plan};
 use chatroom_sim::shrink::Budget;
-use chatroom_sim::subject::{AnySubject, Subject, judge, record, run_seed, shrink_plan};
+use chatroom_sim::subject::{
+    AnySubject, Subject, judge, parse_saved, record, run_seed, shrink_plan,
+};
 use chatroom_sim::trace::Recorder;
 use chatroom_sim::view::Page;
 use chatroom_simulation::advice::{report_waivers, skipped_purpose};
@@ -157,7 +159,7 @@ impl<S: Args> Commands<S> {
 /// Reads a plan from a file, and prints any warnings that the system under test has about it.
 ///
 /// # Errors
-/// If the file cannot be read or is not a plan.
+/// If the file cannot be read, or is not a plan that can be reproduced.
 pub fn read_plan(subject: &dyn AnySubject, path: &Path, program: &str) -> Result<Plan, Failure> {
     let hint = format!(
         "`{} run --output FILE` saves a plan, and so does every failing run",
@@ -168,7 +170,7 @@ pub fn read_plan(subject: &dyn AnySubject, path: &Path, program: &str) -> Result
         .map_err(|error| {
             Failure::denied(format!("cannot read {}: {error}", path.display()), &hint)
         })?;
-    let plan = Plan::parse(&text)
+    let plan = parse_saved(subject, &text)
         .map_err(|error| Failure::denied(format!("{}: {error}", path.display()), &hint))?;
     for line in subject.advice(&plan) {
         print_error(format!("warning: {}: {line}\n", path.display()).as_bytes());

@@ -372,7 +372,7 @@ pub fn generate_for<C: Commands>(
         power_cuts::withhold(&mut builder.plan);
     }
     if let Some(tactic) = tactic {
-        builder.plan.add_note(draft::NOTE, profile);
+        builder.plan.add_note(draft::NOTE, trial::note(profile));
         // Drawing them advances a workload's counters, which must not depend on who asks for the plan.
         let requests = builder.steady_requests();
         draft::offer(|| draft::Draft {

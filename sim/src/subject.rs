@@ -8,11 +8,11 @@ pub use erased::erased;
 
 use crate::engine::flood::FLOOD;
 use crate::engine::{Engine, INVARIANT, Outcome, World};
-use crate::generate::{Profile, trial};
+use crate::generate::{Profile, TRIAL_RUN_NOTE, trial};
 use crate::observer::{Observer, Violation};
 use crate::plan::{
     FLOOD_LIMIT_NOTE, HEAL_NET_NOTE, INVARIANT_INTERVAL_NOTE, LOSES_DISKS_NOTE, Phases, Plan,
-    PlanError, SAVED_FOR_NOTE, SPLIT_BATCHES_NOTE,
+    PlanError, SAVED_FOR_NOTE, SPLIT_BATCHES_NOTE, fault,
 };
 use crate::shrink::{Budget, Shrunk, shrink, shrink_before};
 use crate::sometimes::Sometimes;
@@ -36,6 +36,8 @@ pub trait Subject {
 
     /// Returns the plan of a seed. It must be within bounds and accepted by
     /// [`prepare`](Self::prepare). This may be called [several times](crate::generate) for one seed.
+    ///
+    /// The result may still lack its trial run, so save the plan of [`AnySubject::plan`] instead.
     fn plan(&self, seed: u64, profile: Profile) -> Plan;
 
     /// Creates the world and the checker for a plan.
@@ -177,7 +179,7 @@ impl<S: Subject> AnySubject for S {
         advice.extend(plan.unused_parts(self.known_notes()));
         if trial::is_lost(self, plan) {
             advice.push(
-                "the plan was edited, or is from another generator, so it runs without the requests \
+                "the plan was edited, or is from another subject, so it runs without the requests \
                  and faults that its note trial-run stands for"
                     .into(),
             );
@@ -206,6 +208,19 @@ impl Judged {
     #[must_use]
     pub const fn new(verdict: Verdict, hash: u64) -> Self {
         Self { verdict, hash }
+    }
+}
+
+/// Parses a saved plan, and refuses it if it awaits a trial run that `subject` cannot reproduce.
+/// It would lack most of its requests and faults, and pass with its bug in place.
+///
+/// [`judge`] runs such a plan as it is, since a program may edit a plan that it has just generated.
+#[doc(hidden)]
+pub fn parse_saved(subject: &dyn AnySubject, text: &[u8]) -> Result<Plan, PlanError> {
+    let plan = Plan::parse(text)?;
+    match plan.notes.get(TRIAL_RUN_NOTE) {
+        Some(value) if !trial::is_reproducible(subject, &plan) => fault(0, trial::refusal(value)),
+        Some(_) | None => Ok(plan),
     }
 }
 

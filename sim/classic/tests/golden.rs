@@ -42,6 +42,9 @@ impl Write for Digest {
 fn digest<T: Display>(texts: impl IntoIterator<Item = T>) -> u64 {
     let mut digest = Digest::new();
     for text in texts {
+        // A plan that awaits its trial run names the release.
+        let release = concat!(" ", env!("CARGO_PKG_VERSION"), "\n");
+        let text = text.to_string().replace(release, "\n");
         write!(digest, "{text}\0").unwrap();
     }
     digest.0

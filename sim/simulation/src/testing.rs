@@ -10,9 +10,8 @@ use chatroom_sim::failure::Failure;
 use chatroom_sim::generate::Profile;
 use chatroom_sim::linearizability::UNDECIDED;
 use chatroom_sim::observer::Violation;
-use chatroom_sim::plan::Plan;
 use chatroom_sim::shrink::Budget;
-use chatroom_sim::subject::{AnySubject, sweep_seed};
+use chatroom_sim::subject::{AnySubject, parse_saved, sweep_seed};
 use chatroom_sim::sweep::{Sweep, SweepReport};
 use std::ops::Range;
 use std::path::Path;
@@ -58,7 +57,7 @@ impl<P: Protocol + 'static> Simulation<P> {
     ///
     /// # Panics
     /// If `plan` is not a valid plan, if its run does not check the property that it was [saved
-    /// for](Plan::saved_for), or if it violates a property. The panic message is then the report of
+    /// for](chatroom_sim::plan::Plan::saved_for), or if it violates a property. The panic message is then the report of
     /// the violation, and a diagram of the run is saved in `sim-failures/replayed`.
     #[track_caller]
     pub fn assert_plan_passes(&self, plan: &str) {
@@ -66,7 +65,7 @@ impl<P: Protocol + 'static> Simulation<P> {
             runs: 0,
             time: Duration::ZERO,
         };
-        let failure = Plan::parse(plan.as_bytes()).and_then(|plan| {
+        let failure = parse_saved(self, plan.as_bytes()).and_then(|plan| {
             self.advice(&plan).into_iter().for_each(warn);
             let verdict = self.verdict(&plan)?;
             let Some(Violation { property, text, .. }) = verdict.violation else {

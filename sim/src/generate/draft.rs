@@ -13,7 +13,7 @@ use crate::random::Choice;
 use crate::subject::Subject;
 use std::cell::RefCell;
 
-/// Marks a plan that awaits a trial run. Its value is the profile.
+/// Marks a plan that awaits a trial run. Its value is the profile and the release.
 pub(crate) const NOTE: &str = "trial-run";
 
 /// The input of a trial run.

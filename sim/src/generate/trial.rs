@@ -3,15 +3,21 @@
 //! The completed plan repeats the trial run exactly, because each added change is applied at the
 //! point where the engine would schedule it if it were already in the plan. So if a checker has
 //! watched the trial run and found nothing, the plan need not run again.
+//!
+//! A plan that still awaits its trial run means something only to the generator that drafted it.
+//! Another generator may make the same draft and yet aim other faults, so the draft names its
+//! release, and all other releases refuse it.
 
 use super::draft::{self, Draft, Tactic};
 use super::nemesis::Nemesis;
 use super::{Profile, power_cuts, small};
 use crate::engine::{Engine, Outcome, World, panics};
 use crate::observer::Observer;
-use crate::plan::{Change, Plan, ScheduledChange};
-use crate::subject::{Subject, prepare};
+use crate::plan::{Change, Plan, ScheduledChange, excerpt};
+use crate::subject::{AnySubject, Subject, prepare};
 use chatroom_machine::Instant;
+
+const RELEASE: &str = env!("CARGO_PKG_VERSION");
 
 /// The plan of a seed, ready to be checked.
 pub(crate) struct Completed<J> {
@@ -50,14 +56,44 @@ pub(crate) fn complete_seed<S: Subject>(
     }
 }
 
+/// Returns the value of the note that marks a draft.
+pub(super) fn note(profile: Profile) -> String {
+    format!("{profile} {RELEASE}")
+}
+
+/// Returns the profile of a plan that this release has drafted.
+pub(crate) fn profile(plan: &Plan) -> Option<Profile> {
+    let (profile, release) = plan.notes.get(draft::NOTE)?.split_once(' ')?;
+    profile.parse().ok().filter(|_| release == RELEASE)
+}
+
+/// Explains why a draft whose note has this value is refused.
+pub(crate) fn refusal(value: &str) -> String {
+    format!(
+        "the note trial-run is {:?}, expected a complete plan: the requests and faults that this \
+         note stands for cannot be reproduced, because the release, the workload or the plan has \
+         changed. With the code that wrote the plan, save a complete one with `sim shrink`, \
+         `sim run --output` or `AnySubject::plan`. To run only the plan's lines, delete the note",
+        excerpt(value)
+    )
+}
+
+/// Returns whether completing a draft gives the plan of its seed.
+pub(crate) fn is_reproducible(subject: &dyn AnySubject, plan: &Plan) -> bool {
+    // A subject that only ever judges given plans may have no generator.
+    let of_seed = |profile| panics::catch(|| subject.plan(plan.seed, profile)).ok();
+    let expected = profile(plan).and_then(of_seed);
+    expected.is_some() && subject.after_trial_run(plan) == expected
+}
+
 /// Completes a plan that a caller has got from [`Subject::plan`]. Returns `None` if it is complete.
 pub(crate) fn resume(subject: &impl Subject, plan: &Plan) -> Option<Plan> {
-    let Some(profile) = plan.notes.get(draft::NOTE) else {
+    if !plan.notes.contains_key(draft::NOTE) {
         let has_power_cuts = plan.notes.contains_key(power_cuts::NOTE);
         return has_power_cuts.then(|| settle(plan.clone()));
-    };
-    // `Plan::check` refuses a note that names no profile.
-    let profile = profile.parse().ok()?;
+    }
+    // `Plan::check` refuses the draft of another release.
+    let profile = profile(plan)?;
     Some(match draft_of(subject, plan, profile) {
         Some(draft) => {
             let seed = (plan.seed, profile);
@@ -70,11 +106,7 @@ pub(crate) fn resume(subject: &impl Subject, plan: &Plan) -> Option<Plan> {
 
 /// Returns whether a plan awaits a trial run that [`resume`] has to leave out.
 pub(crate) fn is_lost(subject: &impl Subject, plan: &Plan) -> bool {
-    let profile = plan
-        .notes
-        .get(draft::NOTE)
-        .and_then(|name| name.parse().ok());
-    profile.is_some_and(|profile| draft_of(subject, plan, profile).is_none())
+    profile(plan).is_some_and(|profile| draft_of(subject, plan, profile).is_none())
 }
 
 /// Returns what the generator drafts for `plan`, or `None` if the subject generates another plan.

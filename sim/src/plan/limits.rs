@@ -1,7 +1,7 @@
 //! The limits on a plan, and the error type for invalid plans.
 
-use super::{Change, Direction, DiskFault, Net, Plan, ScheduledChange, excerpt};
-use crate::generate::{Profile, TRIAL_RUN_NOTE};
+use super::{Change, Direction, DiskFault, Net, Plan, ScheduledChange};
+use crate::generate::{TRIAL_RUN_NOTE, trial};
 use crate::names::Host;
 use std::fmt;
 
@@ -186,15 +186,10 @@ impl Plan {
             MAX_NOTES as u64,
         )?;
         if let Some(value) = self.notes.get(TRIAL_RUN_NOTE)
-            && value.parse::<Profile>().is_err()
+            && trial::profile(self).is_none()
         {
-            let text = format!(
-                "the note {TRIAL_RUN_NOTE} is {:?}, expected a profile. Only version 0.1.3 can add \
-                 the requests and faults that such a note stands for: save the plan there with \
-                 `sim shrink` or `sim run --output`",
-                excerpt(value)
-            );
-            return fault(line_of(&format!("note {TRIAL_RUN_NOTE}")), text);
+            let line = line_of(&format!("note {TRIAL_RUN_NOTE}"));
+            return fault(line, trial::refusal(value));
         }
         for key in NUMERIC_NOTES {
             if let Some(value) = self.notes.get(key)

@@ -149,14 +149,21 @@ fn a_sweep_must_reach_each_situation() {
 fn no_part_of_a_plan_is_dropped_silently() {
     let mut edited = chatroom_sim::subject::Subject::plan(&tickets(), 0, Profile::Crash);
     assert_eq!(tickets().advice(&edited), [""; 0]);
+    tickets().assert_plan_passes(&edited.to_string());
+
+    // Other releases may draft the very same plan, and aim other faults.
+    for value in ["162650904556 x00", "crash", "crash 0.1.5"] {
+        let mut foreign = edited.clone();
+        foreign.notes.insert("trial-run".into(), value.into());
+        let error = tickets().verdict(&foreign).unwrap_err();
+        assert!(error.text.contains("save a complete one"), "{error}");
+    }
+
+    let other_workload = Simulation::<Tickets>::new(|_, _| "another request");
+    let refusal = panic_of(|| other_workload.assert_plan_passes(&edited.to_string()));
+    assert!(refusal.contains("save a complete one"), "{refusal}");
+
     edited.events.pop();
     assert!(tickets().advice(&edited)[0].contains("trial-run"));
-
-    edited
-        .notes
-        .insert("trial-run".into(), "162650904556 x00".into());
-    let error = tickets().verdict(&edited).unwrap_err();
-    assert!(error.text.contains("Only version 0.1.3"), "{error}");
-
     assert!(tickets().advice(&plan("note most_down 1"))[0].ends_with("did you mean most-down?"));
 }

@@ -137,6 +137,10 @@ impl<S: AnySubject> AnySubject for WithBackups<S> {
         self.of_seed(seed, profile).seed_verdict(seed, profile)
     }
 
+    fn after_trial_run(&self, plan: &Plan) -> Option<Plan> {
+        self.of(plan).after_trial_run(plan)
+    }
+
     fn judge(&self, plan: &Plan) -> Result<Judged, PlanError> {
         self.of(plan).judge(plan)
     }
