@@ -9,6 +9,7 @@ use chatroom_sim::generate::Profile;
 use chatroom_sim::observer::Violation;
 use chatroom_sim::plan::Plan;
 use chatroom_sim::subject::{AnySubject, sweep_seed};
+use chatroom_simulation::advice::announce_shrinking;
 use clap::Args;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -89,6 +90,7 @@ pub(crate) fn report_violation(
     violation: Violation,
     folder: &Path,
 ) -> Result<ExitCode, Failure> {
+    announce_shrinking(seed, &violation);
     let replay = replay(program, subject);
     let mut failed = FailedRun::of_violation(subject, seed, profile, violation, &replay);
     let options = subject.options();

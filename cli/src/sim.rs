@@ -24,7 +24,7 @@ use chatroom_sim::subject::{
 };
 use chatroom_sim::trace::Recorder;
 use chatroom_sim::view::Page;
-use chatroom_simulation::advice::{report_waivers, skipped_purpose};
+use chatroom_simulation::advice::{announce_shrinking, report_waivers, skipped_purpose};
 use clap::{Args, Subcommand};
 use std::fs;
 use std::ops::Range;
@@ -302,6 +302,7 @@ impl Shrink {
                     .unwrap_or_else(|| "only a failing plan can be shrunk".into()),
             ));
         };
+        announce_shrinking(plan.seed, &violation);
         let runs = u64::MAX;
         let budget = self
             .time

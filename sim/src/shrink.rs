@@ -11,7 +11,10 @@
 //! While a plan is long, the shrinker therefore also tries large cuts with other seeds, in which the
 //! same faults may hit another race.
 
+mod meter;
 mod parts;
+
+pub(crate) use meter::Meter;
 
 use crate::names::{Client, Host};
 use crate::plan::{
@@ -42,7 +45,7 @@ pub struct Budget {
 
 impl Default for Budget {
     /// 20,000 runs, and a time that never runs out. [`shrink_plan`](crate::subject::shrink_plan)
-    /// also limits the simulated events of this budget.
+    /// also stops after 10 million simulated events, unless you change both fields.
     fn default() -> Self {
         Self {
             runs: 20_000,

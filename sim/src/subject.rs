@@ -14,18 +14,12 @@ use crate::plan::{
     FLOOD_LIMIT_NOTE, HEAL_NET_NOTE, INVARIANT_INTERVAL_NOTE, LOSES_DISKS_NOTE, Phases, Plan,
     PlanError, SAVED_FOR_NOTE, SPLIT_BATCHES_NOTE, fault,
 };
-use crate::shrink::{Budget, Shrunk, shrink, shrink_before};
+use crate::shrink::{Budget, Meter, Shrunk, shrink, shrink_before};
 use crate::sometimes::Sometimes;
 use crate::sweep::Verdict;
 use crate::sweep::watch::Watch;
 use crate::trace::{Record, Recorder};
 use chatroom_machine::Instant;
-use std::cell::Cell;
-
-/// How many events shrinking may simulate by default. Most protocols need a few seconds for them.
-const DEFAULT_WORK: u64 = 10_000_000;
-/// However expensive the failing run is, shrinking may simulate this many times its events.
-const DEFAULT_RUNS: u64 = 100;
 
 /// A system under test: a protocol's servers, with a plan generator and a checker.
 pub trait Subject {
@@ -327,7 +321,7 @@ pub fn record(
 /// same one.
 ///
 /// The [default budget](Budget::default) ends after a number of simulated events, so that the result
-/// does not depend on the computer or its load.
+/// does not depend on the computer or its load. Long shrinking reports its progress on standard error.
 ///
 /// The result may have another seed. If it violates an invariant, it checks them after every input.
 pub fn shrink_plan(
@@ -337,7 +331,8 @@ pub fn shrink_plan(
     budget: Budget,
 ) -> Shrunk {
     let begin = std::time::Instant::now();
-    let shrunk = shrink_as_it_is(subject, plan, property, budget);
+    let meter = Meter::new(plan.seed, budget);
+    let shrunk = shrink_as_it_is(subject, plan, property, budget, &meter);
     // Otherwise a report would blame whichever input happened to precede the check.
     let mut exact = shrunk.plan.clone();
     exact.add_note(INVARIANT_INTERVAL_NOTE, 1);
@@ -351,12 +346,11 @@ pub fn shrink_plan(
     if property != INVARIANT || budget.runs == 0 || exact == shrunk.plan || !still_fails() {
         return shrunk;
     }
-    let mut rest = budget;
-    if budget != Budget::default() {
-        rest.runs = budget.runs.saturating_sub(shrunk.runs);
-        rest.time = budget.time.saturating_sub(begin.elapsed());
-    }
-    let mut again = shrink_as_it_is(subject, &exact, property, rest);
+    let rest = Budget {
+        runs: budget.runs.saturating_sub(shrunk.runs),
+        time: budget.time.saturating_sub(begin.elapsed()),
+    };
+    let mut again = shrink_as_it_is(subject, &exact, property, rest, &meter);
     again.runs += shrunk.runs;
     again
 }
@@ -366,6 +360,7 @@ fn shrink_as_it_is(
     plan: &Plan,
     property: &str,
     budget: Budget,
+    meter: &Meter,
 ) -> Shrunk {
     let completed = subject.after_trial_run(plan);
     let plan = completed.as_ref().unwrap_or(plan);
@@ -383,18 +378,15 @@ fn shrink_as_it_is(
     let place = violation
         .filter(|violation| violation.property == property)
         .and_then(Violation::place);
-    let work = Cell::new(0);
     let mut fails = |plan: &Plan| {
         subject.verdict(plan).is_ok_and(|verdict| {
-            work.set(work.get() + verdict.events);
+            meter.count(plan, verdict.events);
             verdict.violation.is_some_and(|violation| {
                 violation.property == property && (place.is_none() || violation.place() == place)
             })
         })
     };
-    let cost = original.as_ref().map_or(0, |verdict| verdict.events);
-    let most = DEFAULT_WORK.max(DEFAULT_RUNS * cost);
-    let is_exhausted = || budget == Budget::default() && work.get() >= most;
+    let is_exhausted = || meter.is_exhausted();
     match &original {
         Some(verdict) => {
             let failed_at = Instant::from_micros(verdict.simulated);

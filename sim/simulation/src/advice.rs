@@ -22,6 +22,16 @@ pub fn warn_of_mistakes<P: Protocol>(config: &Config<P::Options>) {
     }
 }
 
+/// Names a violation before it is shrunk, which may take minutes, or be interrupted.
+pub fn announce_shrinking(seed: u64, violation: &Violation) {
+    // A checker may quote a whole history, which the report abridges.
+    let line = violation.text.lines().next().unwrap_or_default();
+    let property = violation.property;
+    print_error(&format!(
+        "shrinking seed {seed}, which failed {property}: {line:.200}\n"
+    ));
+}
+
 /// Prints what a run without a violation did not check.
 pub fn report_waivers(run: &Sometimes) {
     print_error(&waiver::describe(run.waivers()));

@@ -257,7 +257,8 @@ impl<P: Protocol + 'static> Simulation<P> {
     /// default it stops after a fixed amount of simulated work, which takes most protocols seconds.
     pub fn shrink_runs(mut self, runs: u64) -> Self {
         self.budget = Budget {
-            runs,
+            // A budget with exactly the default number of runs would keep the limit on work.
+            runs: runs - u64::from(runs == Budget::default().runs),
             time: std::time::Duration::MAX,
         };
         self

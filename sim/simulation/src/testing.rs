@@ -2,8 +2,8 @@
 
 use crate::Simulation;
 use crate::advice::{
-    print_error, report_waivers, skipped_purpose, warn, warn_of_activity, warn_of_stalls,
-    warn_of_undecided,
+    announce_shrinking, print_error, report_waivers, skipped_purpose, warn, warn_of_activity,
+    warn_of_stalls, warn_of_undecided,
 };
 use chatroom_core::Protocol;
 use chatroom_sim::failure::Failure;
@@ -37,6 +37,7 @@ impl<P: Protocol + 'static> Simulation<P> {
         self.warn_of_mistakes();
         let report = self.sweep(profile, seeds);
         if let Some((seed, violation)) = report.first {
+            announce_shrinking(seed, &violation);
             let failure = Failure::within(self, (seed, profile), violation, self.budget, "");
             panic!("{}", save(self, failure, FAILURES));
         }
