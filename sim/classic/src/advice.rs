@@ -1,10 +1,28 @@
-//! Warns about a plan (the schedule of one simulated run) that was written for another protocol.
-//! Its run would pass without testing anything.
+//! Warns about a plan (the schedule of one simulated run) that was written for another protocol, or
+//! has a note with an unknown value. Its run would pass without testing what was meant.
 
 use chatroom_core::{Limits, MASTERS, Protocol};
 use chatroom_sim::names::Client;
 use chatroom_sim::plan::{Change, Plan, excerpt};
 use std::collections::BTreeMap;
+
+/// The note that says where servers keep their state, with its values.
+pub const DURABILITY: (&str, &[&str]) = ("durability", &["disk", "memory"]);
+/// The note that selects the timeouts, with its values.
+pub const TIMES: (&str, &[&str]) = (crate::slow::NOTE, &["lan", "wan"]);
+
+/// Returns a warning for each of `notes` whose value in the plan is not among the given ones.
+#[must_use]
+pub fn unknown_values(plan: &Plan, notes: &[(&str, &[&str])]) -> Vec<String> {
+    let warning = |(key, known): &(&str, &[&str])| {
+        let value = plan.notes.get(*key)?;
+        (!known.contains(&value.as_str())).then(|| {
+            let (value, known) = (excerpt(value), known.join(" or "));
+            format!("the note {key} has the unknown value {value:?}: expected {known}")
+        })
+    };
+    notes.iter().filter_map(warning).collect()
+}
 
 /// Returns a warning if clients send commands, and servers with the protocol `P` refuse them all.
 #[must_use]

@@ -1,7 +1,7 @@
 //! The system under test for any service on the replicated log.
 
 use super::generate::{MEMORY, SNAPSHOT_NOTE};
-use crate::advice::refused;
+use crate::advice::{DURABILITY, TIMES, refused, unknown_values};
 use crate::monitor::LogDecoder;
 use crate::slow;
 use chatroom_paxos::{
@@ -188,7 +188,9 @@ impl<S: Service> Subject for Servers<S> {
     }
 
     fn advice(plan: &Plan) -> Vec<String> {
-        refused::<Paxos<S, Broken>>(plan).into_iter().collect()
+        let mut advice = unknown_values(plan, &[DURABILITY, TIMES]);
+        advice.extend(refused::<Paxos<S, Broken>>(plan));
+        advice
     }
 
     fn known_notes(&self) -> Option<&[&str]> {

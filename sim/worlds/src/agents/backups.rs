@@ -83,6 +83,10 @@ impl Subject for Backups {
         Ok((grid, Checker::new(plan, self.0)))
     }
 
+    fn advice(plan: &Plan) -> Vec<String> {
+        super::generate::unknown_notes(plan)
+    }
+
     fn known_notes(&self) -> Option<&[&str]> {
         Some(&super::generate::NOTES)
     }

@@ -18,8 +18,10 @@
 //! - `deploys`: A bit mask that says in which of its runs each server has a changed version of an
 //!   agent's handler. Bit 0 is the server's first run, and bit 1 the run after its first restart.
 
+use super::{CHAINS, CHANGES, READS, SHOP, VARIANT};
 use crate::paxos::{LAST, draw_durability};
 use chatroom_agents::{Composition, examples::fill};
+use chatroom_classic_worlds::advice::{DURABILITY, TIMES, unknown_values};
 use chatroom_classic_worlds::slow;
 use chatroom_core::MASTERS;
 use chatroom_machine::ListenerId;
@@ -61,6 +63,19 @@ struct Clients {
     later: Vec<Composition>,
     /// The index of the agent that gets the requests of a small run.
     contended: u64,
+}
+
+/// Returns a warning for each note whose value is unknown, unless such a value is an error.
+pub(super) fn unknown_notes(plan: &Plan) -> Vec<String> {
+    let mut notes: Vec<(_, &[_])> = vec![
+        (VARIANT, &["a number", SHOP.1]),
+        (CHAINS, &["a number"]),
+        (CHANGES, &["a number"]),
+    ];
+    let is_number = |value: &String| value.parse::<u64>().is_ok();
+    notes.retain(|(key, _)| !plan.notes.get(*key).is_some_and(is_number));
+    notes.extend([DURABILITY, TIMES, (READS, &["local"])]);
+    unknown_values(plan, &notes)
 }
 
 /// Generates the plan for `seed`. `compositions` is called once the number of hosts is known, and

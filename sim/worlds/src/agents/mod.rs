@@ -349,7 +349,9 @@ impl<P: Protocol<Event = AgentsEvent> + 'static> Subject for AgentServers<P> {
     }
 
     fn advice(plan: &Plan) -> Vec<String> {
-        refused::<Agents>(plan).into_iter().collect()
+        let mut advice = generate::unknown_notes(plan);
+        advice.extend(refused::<Agents>(plan));
+        advice
     }
 
     fn known_notes(&self) -> Option<&[&str]> {
