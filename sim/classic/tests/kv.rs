@@ -13,7 +13,7 @@ use chatroom_sim::linearizability::UNDECIDED;
 use chatroom_sim::plan::Plan;
 use chatroom_sim::random::Choice;
 use chatroom_sim::sometimes::Sometimes;
-use chatroom_sim::subject::run_seed;
+use chatroom_sim::subject::{AnySubject, run_seed, sweep_seed};
 use stateright::semantics::{ConsistencyTester, LinearizabilityTester, SequentialSpec};
 
 #[test]
@@ -260,6 +260,55 @@ fn missing_and_surplus_replies_are_caught() {
 #[test]
 fn skipped_revision_is_caught() {
     assert_eq!(caught::<SKIPPING>(Profile::Chaos), Some(WATCH));
+}
+
+#[test]
+fn written_plans_are_judged_or_waived() {
+    for (writes, reads, is_judged) in [
+        (r"put tea 2%0a\n", "get tea", true),
+        (r"session\n", r"@1 1 put tea 2\n@1 1 get tea", true),
+        (r"put tea two coins\n", "get tea", false),
+        (r"put t%65a 2\n", "get tea", false),
+        (r"txn put tea 2\n", "get tea", false),
+        (r"put tea 2\ncad tea 2\n", "get tea", false),
+        (
+            r"put fence 2\nstat fence\ndelete fence\n",
+            "stat fence",
+            false,
+        ),
+        (r"revision\n", "wait 10 watch 0", false),
+        ("9-put tea 2", "get tea", false),
+    ] {
+        let text = format!(
+            "chatroom-plan 1\nseed 7\nhosts 1\nend 9000000\nat 0 start 0\n\
+             at 1000000 open 0/0 1\nat 1001000 say 0/0 \"{writes}\"\n\
+             at 2000000 open 0/1 1\nat 2001000 say 0/1 \"{reads}\\n\"\n"
+        );
+        let plan = Plan::parse(text.as_bytes()).unwrap();
+        let verdict = Servers::<Store>::new(None).verdict(&plan).unwrap();
+        assert_eq!(verdict.violation, None, "{writes}");
+        let mut waivers = verdict.sometimes.waivers();
+        let is_waived = waivers.any(|waiver| waiver.skips(LINEARIZABLE));
+        assert_eq!(is_waived, !is_judged, "{writes}");
+    }
+}
+
+#[test]
+fn the_model_understands_generated_requests() {
+    for seed in 0..20 {
+        let verdict = sweep_seed(&Servers::<Store>::new(None), seed, Profile::Swarm);
+        let waivers = chatroom_sim::waiver::describe(verdict.sometimes.waivers());
+        assert!(!waivers.contains("understand"), "seed {seed}: {waivers}");
+    }
+}
+
+#[test]
+fn a_note_with_an_unknown_value_gets_a_warning() {
+    let text = "chatroom-plan 1\nseed 7\nhosts 1\nend 9\nnote times wan\nnote durability ram\n";
+    assert_eq!(
+        Servers::<Store>::new(None).advice(&Plan::parse(text.as_bytes()).unwrap()),
+        [r#"the note durability has the unknown value "ram": expected disk or memory"#]
+    );
 }
 
 /// One key of the store, executed by one client at a time.

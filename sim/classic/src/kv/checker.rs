@@ -8,6 +8,7 @@ use super::linear::{Call, Operation, check_key, parse_operation};
 use super::losses::Losses;
 use super::pipelines::{ORDER, Pipelines};
 use super::replies::{Pending, REPLY, Replies};
+use super::scope::Scope;
 use crate::monitor::{LogDecoder, Monitor};
 use crate::paxos::{Availability, Doubt, LAST, PROGRESS};
 use chatroom_machine::{Instant, Machine};
@@ -30,6 +31,7 @@ pub const ONCE: &str = "once";
 /// The properties that compare a reply with the earlier ones of its history.
 const OF_HISTORY: [&str; 7] = [LINEARIZABLE, ORDER, ONCE, WATCH, FENCING, LEASE, EXPIRY];
 const INTERRUPTED_RESTORE: Cause = Cause::new("the restore of a backup was interrupted");
+const UNKNOWN_REQUEST: Cause = Cause::new("the store's model does not understand a request");
 
 /// A request and its reply.
 #[derive(Clone, Copy, Debug)]
@@ -110,6 +112,8 @@ pub struct Judge {
     empty_history: History,
     ids: Ids,
     replies: Replies,
+    /// `None` after a request outside it, which may change any key and get any replies.
+    scope: Option<Scope>,
     monitor: Option<Monitor<LogDecoder>>,
     sometimes: Sometimes,
 }
@@ -144,6 +148,7 @@ impl Judge {
             empty_history: History::new(plan),
             ids: Ids::default(),
             replies: Replies::default(),
+            scope: Some(Scope::default()),
             monitor: None,
             sometimes,
         }
@@ -158,6 +163,12 @@ impl Judge {
     /// Takes the coverage counters, which say how often each interesting case occurred in the run.
     pub fn sometimes(&mut self) -> Sometimes {
         core::mem::take(&mut self.sometimes)
+    }
+
+    /// Stops judging replies. Those up to now are still checked at the end.
+    fn leave_scope(&mut self, now: Instant) {
+        self.scope = None;
+        self.sometimes.waive(PROTOCOL, UNKNOWN_REQUEST, now);
     }
 
     /// Checks whether the answers so far are linearizable.
@@ -310,24 +321,33 @@ impl<M: Machine<Event = NodeEvent>> LineObserver<M> for Judge {
         line: &[u8],
     ) -> Result<(), Violation> {
         let line = String::from_utf8_lossy(line);
+        // These get no reply.
+        if line.starts_with("crash") || matches!(line.trim(), "" | "watch") {
+            return Ok(());
+        }
         let (name, command) = split_session(&line);
+        if !self
+            .scope
+            .as_mut()
+            .is_some_and(|scope| scope.admit(command))
+        {
+            self.leave_scope(context.now);
+            return Ok(());
+        }
+        // Reads ignore their number in a session: each may get another answer.
+        let parsed = parse_operation(command);
+        let name = name.filter(|_| !matches!(parsed, None | Some((_, Operation::Get))));
         let current = self.histories.len() - 1;
         let history = &mut self.histories[current];
         history.leases.note_attempt(command, context.now);
         history.is_restoring |= command == "restore";
         let operation = match name.and_then(|name| history.numbered.get(name)) {
             Some(known) => Some(known.clone()),
-            // These get no reply.
-            None if line.starts_with("crash") || matches!(line.trim(), "" | "watch") => {
-                return Ok(());
-            }
-            None => parse_operation(command).map(|(key, operation)| {
-                // Reads are not numbered: each may get another answer.
-                let reads = operation == Operation::Get;
+            None => parsed.map(|(key, operation)| {
                 let ops = history.ops.entry(key.to_owned()).or_default();
                 ops.push(Call::unanswered(operation, context.step));
                 let new = (key.to_owned(), ops.len() - 1);
-                if let Some(name) = name.filter(|_| !reads) {
+                if let Some(name) = name {
                     history.numbered.insert(name.to_owned(), new.clone());
                 }
                 new
@@ -353,6 +373,9 @@ impl<M: Machine<Event = NodeEvent>> LineObserver<M> for Judge {
         let answer = String::from_utf8_lossy(line).into_owned();
         // These are events for a client that sent a bare `watch`.
         if answer.starts_with("up ") || answer.starts_with("down ") {
+            return Ok(());
+        }
+        if self.scope.is_none() {
             return Ok(());
         }
         let checked = self.check_reply(client, &answer, context.now);
@@ -422,9 +445,17 @@ impl Judge {
         match event {
             Event::Over => {
                 self.check_answers(context.now)?;
-                self.check_unanswered(context.now)
-                    .map_err(|finding| finding.at(context.step))?;
+                if self.scope.is_some() {
+                    self.check_unanswered(context.now)
+                        .map_err(|finding| finding.at(context.step))?;
+                }
             }
+            // This client sends frames instead of lines.
+            Event::ClientSent {
+                offset: 0,
+                bytes: [b'0'..=b'9', ..],
+                ..
+            } => self.leave_scope(context.now),
             Event::Emitted {
                 event: NodeEvent::Protocol(PaxosEvent::Restored { .. }),
                 ..

@@ -20,6 +20,7 @@ mod linear;
 mod losses;
 mod pipelines;
 mod replies;
+mod scope;
 #[doc(hidden)]
 pub mod small_disks;
 

@@ -139,6 +139,7 @@ const WAIVERS: &[(&str, Reached)] = &[
         "the simulation has no property of that name",
         Run(simulation, "note saved-for other"),
     ),
+    ("the store's model does not understand a request", Plan),
     ("too many replicas lost their state", Plan),
 ];
 
