@@ -77,7 +77,9 @@ class Simulator(unittest.TestCase):
         replay = command.split()[-2:]
         self.assertEqual(self.expect(1, *replay).splitlines(), [verdict, first, second])
         self.write("def act(self, ctx): self.count = 1", invariant)
-        self.assertIn("2 calls", self.expect(0, *replay))
+        self.assertIn("2 calls", self.expect(0, *replay, "--deny-warnings"))
+        self.write("def act(self, ctx): self.count += 1")
+        self.assertIn("saved for the invariant small", self.expect(1, *replay, "--deny-warnings"))
         self.write("def renamed(self, ctx): ...")
         self.assertIn('the test calls Thing("ann").act()', self.expect(2, *replay))
 

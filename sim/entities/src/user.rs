@@ -10,6 +10,7 @@ mod more_rounds;
 mod overflow;
 mod past;
 mod process;
+mod purpose;
 mod samples;
 mod shapes;
 mod shrink;
@@ -134,8 +135,11 @@ impl Counterexample {
         }
         past::add_extent(&mut story, plan);
         story.output.clone_from(&outcome.history.output);
+        let mut plan = outcome.history.past.standalone(plan);
+        let is_workers = violation.property == worker::INVARIANT;
+        purpose::set(&mut plan, is_workers.then_some(property));
         Some(Self {
-            plan: outcome.history.past.standalone(plan),
+            plan,
             property: property.into(),
             reason: reason.into(),
             story,
@@ -345,7 +349,11 @@ impl ApplicationTest {
     /// The plan is not one for this application, or the worker can't be started.
     pub fn replay(&mut self, plan: &Plan) -> io::Result<Option<Counterexample>> {
         self.debug_next_run();
-        self.judge(plan)
+        let found = self.judge(plan)?;
+        if found.is_none() {
+            self.warn_of_lost_invariant(plan);
+        }
+        Ok(found)
     }
 
     fn judge(&mut self, plan: &Plan) -> io::Result<Option<Counterexample>> {

@@ -30,7 +30,7 @@ use std::time::Duration;
 pub(super) const INVARIANT: &str = "invariant";
 pub(super) const NO_EXCEPTION: &str = "no-exception";
 pub(super) const NO_NETWORK: &str = "no-network";
-const NO_IO: &str = "no-io";
+pub(super) const NO_IO: &str = "no-io";
 pub(super) const SERVABLE: &str = "servable";
 /// A `check` of no type, which tells only whether a handler has raised an exception.
 pub(super) const CHECK_NOTHING: &str = "check\t-\t-\t{}\n";

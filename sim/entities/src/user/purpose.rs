@@ -1,0 +1,39 @@
+//! A saved plan names the invariant that it has violated, so that its replay notices if the
+//! application has lost that invariant. Built-in properties cannot be lost, and are not named.
+
+use super::ApplicationTest;
+use super::warning::Name;
+use super::worker::{NO_EXCEPTION, NO_IO, NO_NETWORK, SERVABLE};
+use crate::directive::Directive;
+use chatroom_sim::plan::Plan;
+
+/// The built-in properties whose violations come from the worker, like those of invariants.
+const BUILT_IN: [&str; 5] = [NO_EXCEPTION, NO_IO, NO_NETWORK, SERVABLE, "protocol"];
+
+/// Records what the worker has reported as violated, if the violation came from the worker.
+pub(super) fn set(plan: &mut Plan, violated: Option<&str>) {
+    // The plan may be derived from one that failed in another way.
+    plan.notes.remove("saved-for");
+    if let Some(name) = violated.filter(|name| !BUILT_IN.contains(name)) {
+        plan.save_for(name);
+    }
+}
+
+impl ApplicationTest {
+    /// Warns if the application does not declare what a passing plan was saved for. An invariant
+    /// that is declared and never evaluated has a warning of its own.
+    pub(super) fn warn_of_lost_invariant(&mut self, plan: &Plan) {
+        let (Some(name), Some(coverage)) = (plan.saved_for(), self.coverage()) else {
+            return;
+        };
+        let is_invariant = coverage.invariants.iter().any(|(other, _)| other == name);
+        let is_workload = Directive::all(plan)
+            .any(|step| matches!(step, Directive::Session(session) if session.name == name));
+        if !is_invariant && !is_workload {
+            let text = format!(
+                "the plan was saved for the invariant {name}, which the tests do not declare: restore it, or correct the plan's note saved-for"
+            );
+            self.worker.warn(Name::InvariantNotEvaluated, name, text);
+        }
+    }
+}
