@@ -2,7 +2,7 @@
 
 use alloc::boxed::Box;
 use chatroom_machine::Duration;
-use chatroom_machine::{Conn, Event, Level, ListenerId};
+use chatroom_machine::{Conn, Event, Level, LinkNews, ListenerId};
 use core::fmt;
 
 /// An event of a node. `E` is the type of the protocol's events.
@@ -398,6 +398,35 @@ impl<E: Event> Event for NodeEvent<E> {
             Self::Skipped { .. } => Level::Info,
             Self::AcceptFailed { .. } | Self::Incompatible { .. } => Level::Warn,
             Self::Protocol(event) => event.level(),
+        }
+    }
+
+    fn kind(&self) -> (&'static str, Option<u32>) {
+        match self {
+            Self::Up { peer, .. } => ("peer up", Some(*peer)),
+            Self::Down { peer, .. } => ("peer down", Some(*peer)),
+            Self::Closed { .. } => ("connection closed", None),
+            Self::Skipped { peer, .. } => ("skipped", Some(*peer)),
+            Self::Incompatible { peer, .. } => ("incompatible peer", Some(*peer)),
+            Self::StreamStarted { peer, .. } => ("stream started", Some(*peer)),
+            Self::Resized { .. } => ("resized", None),
+            Self::AcceptFailed { .. } => ("accept failed", None),
+            Self::Ending => ("ending", None),
+            Self::Protocol(event) => event.kind(),
+        }
+    }
+
+    fn link_news(&self) -> Option<LinkNews> {
+        match self {
+            Self::Up { .. } | Self::StreamStarted { resumed: true, .. } => Some(LinkNews::Up),
+            Self::Down { .. } => Some(LinkNews::Down),
+            Self::Closed { .. } | Self::StreamStarted { .. } => Some(LinkNews::Detail),
+            Self::Protocol(event) => event.link_news(),
+            Self::Skipped { .. }
+            | Self::Incompatible { .. }
+            | Self::Resized { .. }
+            | Self::AcceptFailed { .. }
+            | Self::Ending => None,
         }
     }
 }

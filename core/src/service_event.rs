@@ -4,7 +4,7 @@ use crate::event::NodeEvent;
 use alloc::format;
 use alloc::string::String;
 use alloc::sync::Arc;
-use chatroom_machine::{Event, Level};
+use chatroom_machine::{Event, Level, LinkNews};
 use core::any::Any;
 use core::fmt;
 use core::hash::{Hash, Hasher};
@@ -70,6 +70,10 @@ impl ServiceEvent {
 impl Event for ServiceEvent {
     fn level(&self) -> Level {
         self.level
+    }
+
+    fn link_news(&self) -> Option<LinkNews> {
+        self.event.link_news()
     }
 }
 

@@ -416,11 +416,32 @@ pub trait Event: fmt::Debug + fmt::Display {
     fn level(&self) -> Level;
 
     /// Returns the kind of event, and the peer that it concerns. Logs treat events with the same
-    /// kind and peer as repetitions.
+    /// kind and peer as repetitions, and the simulator's reports prefer events of rare kinds.
     #[must_use]
     fn kind(&self) -> (&'static str, Option<u32>) {
         ("event", None)
     }
+
+    /// Returns what the event says about a link, or `None` if it is about the protocol. An event that
+    /// wraps another forwards this.
+    #[doc(hidden)]
+    #[must_use]
+    fn link_news(&self) -> Option<LinkNews> {
+        None
+    }
+}
+
+/// What an [`Event`] of the layers below a protocol says.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum LinkNews {
+    /// A session with a peer began or resumed.
+    Up,
+    /// A session ended.
+    Down,
+    /// Something happened on a connection that changes no session.
+    Detail,
 }
 
 /// How important an [`Event`] is to an operator.

@@ -53,9 +53,9 @@ mod text_event;
 mod time;
 
 pub use checked::{Breach, Checked, Checks, Rule, Side};
-#[doc(hidden)]
-pub use contract::Dropped;
 pub use contract::*;
+#[doc(hidden)]
+pub use contract::{Dropped, LinkNews};
 pub use mapped::Mapped;
 pub use memory::{Memory, PAGES_SIZE, Pages};
 pub use rights::{Rights, Role};

@@ -192,20 +192,17 @@ fn log_suppressed(server: u32, ended: &ClosedWindow<Kind>) {
 
 /// Returns the kind of an event.
 fn kind(event: &NodeEvent<TextEvent>) -> Kind {
-    let (what, reason, peer) = match event {
-        NodeEvent::Up { peer, .. } => ("peer up", None, Some(*peer)),
-        NodeEvent::Down { peer, reason, .. } => ("peer down", Some(*reason), Some(*peer)),
-        NodeEvent::Closed { reason, .. } => ("connection closed", Some(*reason), None),
-        NodeEvent::Skipped { peer, .. } => ("skipped", None, Some(*peer)),
-        NodeEvent::Incompatible { peer, .. } => ("incompatible peer", None, Some(*peer)),
-        NodeEvent::StreamStarted { peer, .. } => ("stream started", None, Some(*peer)),
-        NodeEvent::Resized { .. } => ("resized", None, None),
-        NodeEvent::AcceptFailed { .. } => ("accept failed", None, None),
-        NodeEvent::Ending => ("ending", None, None),
-        NodeEvent::Protocol(event) => {
-            let (what, peer) = event.kind();
-            (what, None, peer)
-        }
+    let (what, peer) = event.kind();
+    let reason = match event {
+        NodeEvent::Down { reason, .. } | NodeEvent::Closed { reason, .. } => Some(*reason),
+        NodeEvent::Up { .. }
+        | NodeEvent::Skipped { .. }
+        | NodeEvent::Incompatible { .. }
+        | NodeEvent::StreamStarted { .. }
+        | NodeEvent::Resized { .. }
+        | NodeEvent::AcceptFailed { .. }
+        | NodeEvent::Ending
+        | NodeEvent::Protocol(_) => None,
     };
     Kind {
         level: event.level(),

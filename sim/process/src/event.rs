@@ -2,7 +2,7 @@
 //!
 //! A *volume* is one of the machine's logs or snapshots on disk.
 
-use chatroom_machine::{Breach, Conn, Disconnect, Event, Level, ListenerId, VolumeId};
+use chatroom_machine::{Breach, Conn, Disconnect, Event, Level, LinkNews, ListenerId, VolumeId};
 use std::fmt;
 
 /// Something that a machine was told or did, or that happened to its process. `conn` is the
@@ -114,6 +114,20 @@ impl<N: Event> Event for DriverEvent<N> {
             | Self::Lost { .. }
             | Self::Closed { .. }
             | Self::Disk(_) => Level::Debug,
+        }
+    }
+
+    fn kind(&self) -> (&'static str, Option<u32>) {
+        match self {
+            Self::Emitted(event) => event.kind(),
+            _ => ("driver", None),
+        }
+    }
+
+    fn link_news(&self) -> Option<LinkNews> {
+        match self {
+            Self::Emitted(event) => event.link_news(),
+            _ => Some(LinkNews::Detail),
         }
     }
 }

@@ -6,8 +6,8 @@ use crate::disk::{DiskError, SimDisk};
 use crate::names::Host;
 use crate::observer::{Context, Event, Observer, Violation};
 use chatroom_machine::{
-    Checked, Conn, Event as MachineEvent, Instant, Level, ListenerId, Machine, Mapped, RemoteId,
-    VolumeId,
+    Checked, Conn, Event as MachineEvent, Instant, Level, LinkNews, ListenerId, Machine, Mapped,
+    RemoteId, VolumeId,
 };
 use chatroom_storage::Disk;
 use std::any::Any;
@@ -46,6 +46,14 @@ impl fmt::Display for AnyEvent {
 impl MachineEvent for AnyEvent {
     fn level(&self) -> Level {
         self.0.level()
+    }
+
+    fn kind(&self) -> (&'static str, Option<u32>) {
+        self.0.kind()
+    }
+
+    fn link_news(&self) -> Option<LinkNews> {
+        self.0.link_news()
     }
 }
 
