@@ -96,6 +96,7 @@ impl<'a> Message<'a> {
 }
 
 /// Returns whether a line is a heartbeat or a handshake, which servers exchange below any protocol.
+/// A client's line, or one within a message, may look the same: [`Stream`] finds the real ones.
 #[must_use]
 pub fn is_upkeep(line: &[u8]) -> bool {
     match line.split(|byte| *byte == b' ').next() {

@@ -8,13 +8,13 @@ use chatroom_core::{Node, NodeEvent, Protocol};
 use chatroom_machine::{Instant, Machine};
 use chatroom_sim::linearizability::{Linearizability, Model};
 use chatroom_sim::lines::{ByLine, LineObserver};
-use chatroom_sim::names::{Client, Host};
+use chatroom_sim::names::{Client, Host, Peer};
 use chatroom_sim::observer::{Context, DiskEvent, Event, Observer, Violation};
 use chatroom_sim::plan::{Change, DiskFault, Plan};
 use chatroom_sim::recovery::Recovery;
 use chatroom_sim::sometimes::Sometimes;
 use chatroom_sim::waiver::{Cause, PROTOCOL};
-use chatroom_sim::wire::is_upkeep;
+use chatroom_sim::wire::Stream;
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -57,6 +57,7 @@ pub struct Checker<P: Protocol> {
     /// The step of the latest input or output of any server, which a report marks as the cause of a
     /// wrong state.
     last_activity: Option<u64>,
+    heartbeats: Heartbeats,
     /// The step of each running server's latest event.
     last_events: BTreeMap<Host, u64>,
 }
@@ -103,6 +104,7 @@ impl<P: Protocol> Checker<P> {
             has_only_refused: false,
             checked: None,
             last_activity: None,
+            heartbeats: Heartbeats::default(),
             last_events: BTreeMap::new(),
         }
     }
@@ -276,8 +278,10 @@ impl<P: Protocol> Observer<Node<P>> for Checker<P> {
         {
             self.last_events.insert(who.host, context.step);
         }
+        let needs_activity = !self.always.is_empty() || !self.unreached.is_empty();
+        let is_activity = needs_activity && !self.heartbeats.recognise(event);
         // Observers see an output after the call that made it, but an input before its call.
-        if matches!(event, Event::Emitted { .. } | Event::Sent { .. }) && !is_heartbeat(event) {
+        if matches!(event, Event::Emitted { .. } | Event::Sent { .. }) && is_activity {
             self.last_activity = Some(context.step);
         }
         if matches!(event, Event::Over) {
@@ -285,19 +289,46 @@ impl<P: Protocol> Observer<Node<P>> for Checker<P> {
         } else if !may_show_partial_state(event) {
             self.check_states(context, Moment::Any)?;
         }
-        if matches!(event, Event::Received { .. } | Event::Disk { .. }) && !is_heartbeat(event) {
+        if matches!(event, Event::Received { .. } | Event::Disk { .. }) && is_activity {
             self.last_activity = Some(context.step);
         }
         Ok(())
     }
 }
 
-/// Returns whether an event only moves the core's own lines, which no handler sees.
-fn is_heartbeat<E>(event: &Event<'_, E>) -> bool {
-    let (Event::Sent { bytes, .. } | Event::Received { bytes, .. }) = event else {
-        return false;
-    };
-    bytes.split(|byte| *byte == b'\n').all(is_upkeep)
+/// Follows what each server writes to its links with peers, and what it reads from them. Only there
+/// does the core have lines of its own, and only between the protocol's messages.
+#[derive(Default)]
+struct Heartbeats(BTreeMap<(u64, Host), [Stream; 2]>);
+
+impl Heartbeats {
+    /// Returns whether an event only moves the core's own lines, which no handler sees. Must see all
+    /// events in order.
+    fn recognise<E>(&mut self, event: &Event<'_, E>) -> bool {
+        match *event {
+            Event::Opened {
+                who,
+                link,
+                peer: Peer::Host(_),
+                ..
+            } => {
+                self.0.insert((link, who.host), Default::default());
+                false
+            }
+            Event::Sent {
+                who, link, bytes, ..
+            }
+            | Event::Received {
+                who, link, bytes, ..
+            } => self.0.get_mut(&(link, who.host)).is_some_and(|streams| {
+                let stream = &mut streams[usize::from(matches!(event, Event::Sent { .. }))];
+                let mut is_upkeep = bytes.ends_with(b"\n");
+                stream.push(bytes, |message| is_upkeep &= message.body().is_none());
+                is_upkeep
+            }),
+            _ => false,
+        }
+    }
 }
 
 /// Returns whether an event can occur while a server has recovered only some of its records.
