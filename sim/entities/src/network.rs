@@ -36,6 +36,8 @@ pub(crate) struct Network {
     /// Whether only the operator may connect.
     pub(crate) is_reserved: bool,
     running: BTreeSet<Host>,
+    /// The configuration that each running server has installed.
+    tables: BTreeMap<Host, Arc<Table>>,
     connections: BTreeMap<Client, Connection>,
     opened: u64,
 }
@@ -49,6 +51,15 @@ struct Connection {
 impl Network {
     pub(crate) fn is_running(&self, host: Host) -> bool {
         self.running.contains(&host)
+    }
+
+    /// Returns whether a server has heard of an agent.
+    pub(crate) fn knows(&self, host: Host, name: &str) -> bool {
+        let agents = self
+            .tables
+            .get(&host)
+            .map(|table| table.composition().agents);
+        agents.is_some_and(|agents| agents.iter().any(|agent| agent.name == name))
     }
 
     /// Returns whether a client or supervisor can connect to a server.
@@ -145,7 +156,7 @@ impl Network {
         Ok(())
     }
 
-    fn emitted(&mut self, event: &AgentsEvent) -> Checked {
+    fn emitted(&mut self, host: Host, event: &AgentsEvent) -> Checked {
         use AgentsEvent::{Disagreement, Panicked, Restored, Stopped, Table, Unreadable};
         if matches!(
             event,
@@ -155,6 +166,7 @@ impl Network {
         } else if matches!(event, Restored { .. }) {
             self.counts.hit("installed a peer's snapshot");
         } else if let Table(table) = event {
+            self.tables.insert(host, Arc::clone(table));
             if table.version() > 2 && table.is_settled() {
                 self.counts.hit("resharded");
             }
@@ -182,12 +194,14 @@ impl<M: Machine<Event = NodeEvent<AgentsEvent>>> Observer<M> for Network {
             }
             Event::Ended { who, .. } => {
                 self.running.remove(&who.host);
+                self.tables.remove(&who.host);
                 self.connections.retain(|client, _| client.host != who.host);
             }
             Event::Emitted {
+                who,
                 event: NodeEvent::Protocol(event),
                 ..
-            } => self.emitted(event)?,
+            } => self.emitted(who.host, event)?,
             _ => {}
         }
         Ok(())

@@ -33,6 +33,8 @@ pub(crate) struct Operator<'a> {
     operation: Option<Operation>,
     /// The server of the last attempt.
     host: Host,
+    /// Whether that server had yet to hear of the feed when the restore began.
+    is_outdated: bool,
     retry_at: u64,
     /// The manifest and the parts of the last backup.
     backup: Vec<Vec<u8>>,
@@ -48,6 +50,7 @@ impl<'a> Operator<'a> {
             wanted: grid.composition.clone(),
             operation: None,
             host: Host(0),
+            is_outdated: false,
             retry_at: 0,
             backup: Vec::new(),
             relocates: false,
@@ -183,7 +186,11 @@ impl<'a> Operator<'a> {
                 self.backup.clear();
                 network.send(self.client(), "@grid backup");
             }
-            Operation::Restore(_) => self.continue_restore(network, 0),
+            Operation::Restore(_) => {
+                let has_feed = self.wanted.agents.iter().any(|agent| agent.name == FEED);
+                self.is_outdated = has_feed && !network.knows(self.host, FEED);
+                self.continue_restore(network, 0);
+            }
         }
     }
 
@@ -225,9 +232,7 @@ impl<'a> Operator<'a> {
     /// Returns whether the feed is missing, has got new data first, or was restored by an earlier
     /// attempt. Like `chatroom restore`, the operator goes on if a server has yet to hear of the feed.
     fn is_final_refusal(&self, reply: &[u8]) -> bool {
-        let has_feed = self.wanted.agents.iter().any(|agent| agent.name == FEED);
-        let is_stale = has_feed && reply.starts_with(b"error rejected this grid has no agent");
-        reply.starts_with(b"error rejected") && !is_stale
+        reply.starts_with(b"error rejected") && !self.is_outdated
     }
 
     fn continue_restore(&mut self, network: &mut Network, index: usize) {
