@@ -6,18 +6,21 @@ mod divergence;
 mod messages;
 mod rows;
 mod timeline;
+mod traffic;
 
 pub(crate) use causes::causes;
 pub(crate) use messages::messages;
 pub(crate) use timeline::story;
 
-use crate::generate::Profile;
+use crate::generate::{Profile, WARM_UP};
 use crate::observer::Violation;
-use crate::plan::{Plan, PlanError};
+use crate::plan::{Change, LOSES_DISKS_NOTE, Plan, PlanError, SPLIT_BATCHES_NOTE};
 use crate::shrink::Budget;
-use crate::subject::{AnySubject, judge, record, shrink_plan};
+use crate::subject::{AnySubject, judge, shrink_plan};
+use crate::sweep::Verdict;
 use crate::trace::Recorder;
 use crate::view::{Page, html};
+use chatroom_machine::{Duration, Instant};
 use std::fmt;
 use std::fs;
 use std::io;
@@ -78,7 +81,7 @@ impl Failure {
         replay: &str,
     ) -> Result<Option<Self>, PlanError> {
         let judged = judge(subject, plan)?;
-        let Some(violation) = judged.verdict.violation else {
+        let Some(violation) = judged.verdict.violation.clone() else {
             return Ok(None);
         };
         let shrunk = shrink_plan(subject, plan, violation.property, budget);
@@ -86,11 +89,13 @@ impl Failure {
         failure.seed = plan.seed;
         failure.runs = shrunk.runs;
         failure.is_unfinished = budget.runs > 0 && !shrunk.minimal;
-        let (recorder, again) = record(subject, &failure.plan)?;
-        let again = again.filter(|again| again.property == failure.violation.property);
-        let hash = || judge(subject, &failure.plan).map(|judged| judged.hash);
         // A plain replay should stay quick.
-        if again.is_none() || budget.runs > 0 && hash()? != hash()? {
+        let is_shrunk = budget.runs > 0;
+        let rerun = || judge(subject, &failure.plan);
+        let judged = if is_shrunk { rerun()? } else { judged };
+        let (recorder, again) = record(subject, &failure.plan, &judged.verdict)?;
+        let again = again.filter(|again| again.property == failure.violation.property);
+        if again.is_none() || is_shrunk && judged.hash != rerun()?.hash {
             failure.divergence = Some(divergence::find(subject, &failure.plan));
         }
         if let Some(again) = again {
@@ -205,6 +210,48 @@ impl Failure {
     }
 }
 
+/// Records an excerpt of the run that had this verdict.
+fn record(
+    subject: &dyn AnySubject,
+    plan: &Plan,
+    verdict: &Verdict,
+) -> Result<(Recorder, Option<Violation>), PlanError> {
+    let (mut recorder, violation) = subject.record_with(plan, Recorder::for_excerpt(verdict))?;
+    // A subject that drives the engine itself has not done this.
+    recorder.name_messages(&|_| None);
+    Ok((recorder, violation))
+}
+
+/// Returns the lines of a plan with the settings that shrinking tries to reset, unless they have
+/// their default or what shrinking resets them to.
+fn unusual_settings(plan: &Plan) -> Vec<String> {
+    let plain = Plan::new(0, 1, Instant::ZERO);
+    let mut steady = plain.clone();
+    (steady.net.jitter, steady.net.client_jitter) = (Duration::ZERO, Duration::ZERO);
+    let usual = format!("{plain}{steady}");
+    let mut own = Plan {
+        net: plan.net,
+        notes: plan.notes.clone(),
+        ..plain
+    };
+    own.notes
+        .retain(|key, _| [SPLIT_BATCHES_NOTE, LOSES_DISKS_NOTE].contains(&key.as_str()));
+    let is_unusual = |line: &&str| usual.lines().all(|other| other != *line);
+    own.to_string()
+        .lines()
+        .filter(is_unusual)
+        .map(String::from)
+        .collect()
+}
+
+fn has_early_fault(plan: &Plan) -> bool {
+    let warm_up = plan.phases.warm_up.min(Instant::from_micros(WARM_UP));
+    let mut early = plan.events.iter().filter(|event| event.at < warm_up);
+    early.any(|event| {
+        event.change.client().is_none() && !matches!(event.change, Change::Start(_) | Change::Heal)
+    })
+}
+
 /// Leaves out the middle of a long text.
 fn abridge(text: &str) -> String {
     let mut middle = REASON_HEAD..text.len().saturating_sub(REASON_TAIL);
@@ -221,6 +268,17 @@ impl fmt::Display for Failure {
         writeln!(f, "  {}", abridge(&self.violation.text))?;
         for line in &self.lines {
             writeln!(f, "  {line}")?;
+        }
+        let settings = unusual_settings(&self.plan);
+        if !settings.is_empty() {
+            writeln!(f, "  the plan sets: {}", settings.join(", "))?;
+        }
+        if has_early_fault(&self.plan) {
+            writeln!(
+                f,
+                "note: a fault strikes in the first second. If the servers of a `Simulation` may rely \
+                 on a quiet start, set `early_faults(false)`"
+            )?;
         }
         if let Some(divergence) = &self.divergence {
             writeln!(

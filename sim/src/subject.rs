@@ -123,6 +123,17 @@ pub trait AnySubject {
     /// The plan is out of bounds, or unsuitable for this protocol.
     fn record(&self, plan: &Plan) -> Result<(Recorder, Option<Violation>), PlanError>;
 
+    /// Like [`record`](Self::record), with an empty recorder that may keep only an excerpt.
+    #[doc(hidden)]
+    fn record_with(
+        &self,
+        plan: &Plan,
+        recorder: Recorder,
+    ) -> Result<(Recorder, Option<Violation>), PlanError> {
+        drop(recorder);
+        self.record(plan)
+    }
+
     /// See [`Subject::options`].
     fn options(&self) -> String;
 
@@ -161,7 +172,15 @@ impl<S: Subject> AnySubject for S {
     }
 
     fn record(&self, plan: &Plan) -> Result<(Recorder, Option<Violation>), PlanError> {
-        recording::record(self, plan)
+        self.record_with(plan, Recorder::default())
+    }
+
+    fn record_with(
+        &self,
+        plan: &Plan,
+        recorder: Recorder,
+    ) -> Result<(Recorder, Option<Violation>), PlanError> {
+        recording::record(self, plan, recorder)
     }
 
     fn options(&self) -> String {

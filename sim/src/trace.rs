@@ -2,19 +2,22 @@
 //! text, as JSON lines or for ShiViz. Each record has a vector clock, which shows what could have
 //! caused what.
 
+mod excerpt;
 mod messages;
 mod states;
 mod unsynced;
 mod write;
 
+pub(crate) use excerpt::stretches;
 pub(crate) use messages::{Fate, Loss};
 pub use write::{Format, write_json_string};
 
 use crate::names::{Client, Host, Incarnation, Peer};
-use crate::observer::{Cause, Context, Event, Observer, Violation};
+use crate::observer::{Cause, Context, DiskEvent, Event, Observer, Violation};
 use crate::plan::{Change, DiskFault};
 use chatroom_machine::Instant;
-use chatroom_machine::{Event as MachineEvent, Level, Machine, VolumeId};
+use chatroom_machine::{Event as MachineEvent, Level, LinkNews, Machine, VolumeId};
+use excerpt::Excerpt;
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::{self, Write};
@@ -22,6 +25,8 @@ use unsynced::DescribeRecord;
 
 /// How many bytes of a message are shown.
 const SHOWN: usize = 160;
+/// How many words a [`gist`] has.
+pub(crate) const GIST: usize = 3;
 
 /// The lane of a space-time diagram to which a record belongs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -105,9 +110,23 @@ pub struct Record {
     pub clock: Vec<(u32, u64)>,
 }
 
+/// What a report must know about a record, beyond its text.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Tag {
+    /// An event of a machine.
+    Event {
+        level: Level,
+        kind: &'static str,
+        news: Option<LinkNews>,
+    },
+    /// The end of the recovery of a volume that had records.
+    Recovery,
+}
+
 /// A write of which some bytes are still unread.
 #[derive(Clone, Copy, Debug)]
 struct PendingWrite {
+    start: u64,
     end: u64,
     record: usize,
 }
@@ -137,9 +156,9 @@ pub struct Recorder {
     clocks: Vec<BTreeMap<u32, u64>>,
     links: BTreeMap<u64, Ends>,
     ended: BTreeMap<Incarnation, usize>,
-    /// The bytes of each read and write, and the level of each machine's event, by record index.
+    /// The bytes of each read and write, and the tags, by record index.
     pub(crate) payloads: BTreeMap<usize, Box<[u8]>>,
-    pub(crate) levels: BTreeMap<usize, Level>,
+    pub(crate) tags: BTreeMap<usize, Tag>,
     /// The protocol's messages that each read or write between servers completes, once they are
     /// [named](Self::name_messages).
     pub(crate) messages: Option<BTreeMap<usize, Vec<String>>>,
@@ -155,6 +174,10 @@ pub struct Recorder {
     first_unsynced: BTreeMap<(Host, VolumeId), u64>,
     /// See [`narrate`](Self::narrate).
     pub(crate) narration: Vec<(Instant, String, String)>,
+    /// What is kept of a long run. `None` keeps everything.
+    excerpt: Option<Excerpt>,
+    /// How many events were left out.
+    pub(crate) skipped: u64,
 }
 
 struct Draft {
@@ -242,8 +265,10 @@ impl Recorder {
         } else if let Event::Disk { who, event } = *event {
             self.note_durable(who.host, event);
         }
-        let draft = self.draft(event);
-        self.push(context.now, context.step, draft);
+        if self.admits(context.step, event) {
+            let draft = self.draft(event);
+            self.push(context.now, context.step, draft);
+        }
     }
 
     /// Records an event that no engine reported, such as one from a recording. Events must come in
@@ -274,9 +299,19 @@ impl Recorder {
     }
 
     fn draft<N: MachineEvent>(&mut self, event: &Event<'_, N>) -> Draft {
-        if let Event::Emitted { event, .. } = event {
-            self.levels.insert(self.records.len(), event.level());
-        }
+        let tag = match event {
+            Event::Emitted { event, .. } => Some(Tag::Event {
+                level: event.level(),
+                kind: event.kind().0,
+                news: event.link_news(),
+            }),
+            Event::Disk {
+                event: DiskEvent::RecoveryDone { next: 1.., .. },
+                ..
+            } => Some(Tag::Recovery),
+            _ => None,
+        };
+        self.tags.extend(tag.map(|tag| (self.records.len(), tag)));
         // Only the text of a machine's event matters, so the rest is compiled once.
         let text = OnceCell::new();
         let event = event.map(|emitted| Some(text.get_or_init(|| emitted.to_string())));
@@ -346,11 +381,8 @@ impl Recorder {
                 listener,
                 ..
             } => {
-                let ends = self.ends(*link);
-                let own = usize::from(listener.is_some());
-                ends.peers[own] = Some(Peer::Host(*who));
-                ends.peers[1 - own] = Some(*peer);
-                let dial = ends.dialled.filter(|_| own == 1);
+                self.connect(*link, *who, *peer, listener.is_some());
+                let dial = self.ends(*link).dialled.filter(|_| listener.is_some());
                 let text = match listener {
                     Some(listener) => format!("{conn} from {peer} at listener {}", listener.0),
                     None => format!("{conn} to {peer}"),
@@ -371,7 +403,7 @@ impl Recorder {
                 bytes,
                 ..
             } => {
-                self.add_write(*link, Peer::Host(*who), offset + bytes.len() as u64);
+                self.add_write(*link, Peer::Host(*who), *offset, bytes.len());
                 Draft::of(*who, "sent", String::new()).bytes(*link, *offset, bytes)
             }
             Event::Received {
@@ -418,7 +450,7 @@ impl Recorder {
                 offset,
                 bytes,
             } => {
-                self.add_write(*link, Peer::Client(*client), offset + bytes.len() as u64);
+                self.add_write(*link, Peer::Client(*client), *offset, bytes.len());
                 Draft::of_client(*client, "sent", String::new()).bytes(*link, *offset, bytes)
             }
             Event::ClientReceived {
@@ -503,6 +535,16 @@ impl Recorder {
         })
     }
 
+    fn connect(&mut self, link: u64, who: Incarnation, peer: Peer, has_accepted: bool) {
+        let own = Peer::Host(who);
+        self.ends(link).peers = if has_accepted {
+            [peer, own]
+        } else {
+            [own, peer]
+        }
+        .map(Some);
+    }
+
     fn other_lane(&self, link: u64, lane: Lane) -> Option<Lane> {
         let [one, two] = self
             .links
@@ -517,10 +559,11 @@ impl Recorder {
         usize::from(self.ends(link).peers[0] != Some(peer))
     }
 
-    fn add_write(&mut self, link: u64, by: Peer, end: u64) {
+    fn add_write(&mut self, link: u64, by: Peer, start: u64, length: usize) {
+        let end = start + length as u64;
         let record = self.records.len();
         let side = self.side(link, by);
-        self.ends(link).writes[side].push_back(PendingWrite { end, record });
+        self.ends(link).writes[side].push_back(PendingWrite { start, end, record });
     }
 
     /// Returns the writes that contain the newly read bytes.
@@ -537,15 +580,12 @@ impl Recorder {
         let skipped = writes.partition_point(|write| write.end <= offset);
         writes.drain(..skipped);
         let mut from = Vec::new();
-        while let Some(write) = writes.front().copied() {
+        while let Some(write) = writes.front().filter(|write| write.start < end) {
             from.push(write.record);
             if write.end > end {
                 break;
             }
             writes.pop_front();
-            if write.end == end {
-                break;
-            }
         }
         from
     }
@@ -555,7 +595,9 @@ impl Recorder {
         self.records.iter().rposition(|record| {
             (record.kind, record.link) == ("sent", Some(link))
                 && record.lane != Lane::from(reader)
-                && record.range.is_some_and(|(start, _)| start <= offset)
+                && record
+                    .range
+                    .is_some_and(|(start, end)| (start..end).contains(&offset))
         })
     }
 
@@ -615,6 +657,14 @@ pub(crate) fn shown(bytes: &[u8]) -> String {
         let _ = write!(text, "… ({} bytes)", bytes.len());
     }
     text
+}
+
+/// Returns the first words of an event or a message that have no digit. Texts with the same gist
+/// are likely to say the same thing about different numbers.
+pub(crate) fn gist(text: &str) -> impl Iterator<Item = &str> {
+    text.split(|each: char| !each.is_alphanumeric() && each != '_')
+        .filter(|word| !word.is_empty() && !word.contains(char::is_numeric))
+        .take(GIST)
 }
 
 pub(crate) fn one_line(text: &str) -> String {

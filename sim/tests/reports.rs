@@ -136,7 +136,7 @@ fn a_long_run_is_abridged_around_an_early_mark() {
         "{report}"
     );
     assert!(
-        after.contains("omitted: ") && after.lines().count() < 5,
+        after.contains("omitted: ") && after.lines().count() < 6,
         "{report}"
     );
 }

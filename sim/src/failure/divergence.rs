@@ -1,7 +1,8 @@
 //! Finds the first event in which two runs of one plan differ.
 
+use super::record;
 use crate::plan::Plan;
-use crate::subject::{AnySubject, record};
+use crate::subject::AnySubject;
 use crate::trace::Recorder;
 
 /// How many runs are compared with the first.
@@ -9,7 +10,8 @@ const ATTEMPTS: usize = 10;
 
 /// Returns a sentence that says where.
 pub(super) fn find(subject: &dyn AnySubject, plan: &Plan) -> String {
-    let mut runs = (0..=ATTEMPTS).filter_map(|_| Some(record(subject, plan).ok()?.0));
+    let verdict = subject.verdict(plan).unwrap_or_default();
+    let mut runs = (0..=ATTEMPTS).filter_map(|_| Some(record(subject, plan, &verdict).ok()?.0));
     let first = runs.next().unwrap_or_default();
     runs.find_map(|other| compare(&first, &other)).unwrap_or_else(|| {
         format!(
@@ -29,6 +31,7 @@ fn compare(one: &Recorder, other: &Recorder) -> Option<String> {
     }
     let length = one.records.len().max(other.records.len());
     let index = (0..length).find(|index| essence(one, *index) != essence(other, *index))?;
+    let step = one.records.get(index).or(other.records.get(index))?.step;
     let [one, other] = [one, other].map(|run| match run.records.get(index) {
         Some(record) => {
             let peer = record
@@ -43,6 +46,6 @@ fn compare(one: &Recorder, other: &Recorder) -> Option<String> {
         None => "the run has ended".to_owned(),
     });
     Some(format!(
-        "Two runs diverge at event {index}:\n  one:   {one}\n  other: {other}"
+        "Two runs diverge at event {step}:\n  one:   {one}\n  other: {other}"
     ))
 }

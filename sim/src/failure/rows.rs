@@ -2,29 +2,36 @@
 
 use super::causes::{causes, earlier_answers, position};
 use super::messages::{is_fragment, messages};
+use super::traffic::{last_exchange, losses};
 use crate::observer::Violation;
 use crate::plan::Change;
-use crate::trace::{Fate, Lane, Loss, Record, Recorder};
+use crate::trace::{Lane, Record, Recorder, Tag};
 use crate::wire::is_binary;
-use chatroom_machine::{Duration, Instant, Level};
+use chatroom_machine::{Duration, Instant, Level, LinkNews};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A message that travels longer than this is shown with the time at which it was sent.
-const LATE: Duration = Duration::from_millis(50);
+pub(super) const LATE: Duration = Duration::from_millis(50);
 
 /// Why a row is on the timeline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Class {
+    /// What the world has drawn from the seed.
+    Settings,
     Marked,
     Fault,
     Client,
     /// A message or disk write that led to a marked event, or a write that was interrupted.
     Cause,
+    /// A message of the last exchange in a run that ends without progress.
+    Exchange,
     /// A message that never arrived.
     Loss,
     /// An event that a server would log.
     Notable,
     Routine,
+    /// News about a link, from below the protocol.
+    Link,
 }
 
 #[derive(Debug)]
@@ -37,6 +44,8 @@ pub(super) struct Row {
     pub(super) records: Vec<usize>,
     /// Whether it is about something that the violation names.
     pub(super) is_named: bool,
+    /// For an event or a message: its kind if it has one, and its text without our additions.
+    pub(super) content: Option<(&'static str, String)>,
 }
 
 impl Row {
@@ -48,15 +57,21 @@ impl Row {
             text,
             records: Vec::new(),
             is_named: false,
+            content: None,
         }
     }
 
-    fn of(records: &[Record], index: usize, class: Class, text: String) -> Self {
+    pub(super) fn of(records: &[Record], index: usize, class: Class, text: String) -> Self {
         let record = &records[index];
         Self {
             records: vec![index],
             ..Self::new(record.at, class, actor(record), text)
         }
+    }
+
+    pub(super) fn about(self, kind: &'static str, text: &str) -> Self {
+        let content = Some((kind, text.to_owned()));
+        Self { content, ..self }
     }
 }
 
@@ -74,9 +89,6 @@ pub(super) fn rows(recorder: &Recorder, violation: &Violation) -> Vec<Row> {
         .flat_map(|at| earlier_answers(records, *at))
         .collect();
     all_causes.extend(answers);
-    if marked.last().is_some_and(|at| records[*at].kind == "over") {
-        all_causes.extend(last_exchange(records, &messages));
-    }
     let mut reader = Reader {
         recorder,
         is_narrated,
@@ -93,9 +105,8 @@ pub(super) fn rows(recorder: &Recorder, violation: &Violation) -> Vec<Row> {
         has_faults: false,
     };
     let settings = recorder.settings.iter().map(|text| format!("draws {text}"));
-    let settings = settings.map(|text| Row::new(Instant::ZERO, Class::Client, "seed", text));
+    let settings = settings.map(|text| Row::new(Instant::ZERO, Class::Settings, "seed", text));
     let mut rows: Vec<_> = settings.collect();
-    let mut losses = &recorder.losses[..];
     for (index, record) in records.iter().enumerate() {
         let mut class = reader.classify(index);
         // All that the guilty handler has done belongs to the violation.
@@ -110,15 +121,14 @@ pub(super) fn rows(recorder: &Recorder, violation: &Violation) -> Vec<Row> {
             };
         }
         if let Some(class) = marked.contains(&index).then_some(Class::Marked).or(class) {
-            rows.push(Row::of(records, index, class, reader.describe(index)));
+            let row = Row::of(records, index, class, reader.describe(index));
+            rows.push(match recorder.tags.get(&index) {
+                Some(Tag::Event { kind, .. }) if class != Class::Marked => {
+                    row.about(kind, &record.text)
+                }
+                Some(_) | None => row,
+            });
         }
-        let own;
-        (own, losses) = losses.split_at(losses.partition_point(|loss| loss.record <= index));
-        rows.extend(
-            own.iter()
-                .filter(|_| !is_narrated)
-                .filter_map(|loss| loss_row(records, loss)),
-        );
         // The change that kills a host comes just before its end.
         let unsynced = index
             .checked_sub(1)
@@ -127,6 +137,15 @@ pub(super) fn rows(recorder: &Recorder, violation: &Violation) -> Vec<Row> {
             let text = format!("dies before it has synced {text}");
             rows.push(Row::of(records, index, Class::Cause, text));
         }
+    }
+    if marked.last().is_some_and(|at| records[*at].kind == "over") {
+        let exchange = last_exchange(recorder);
+        let reads: BTreeSet<_> = exchange.iter().map(|row| row.records[0]).collect();
+        rows.retain(|row| row.class != Class::Cause || !reads.contains(&row.records[0]));
+        rows.extend(exchange);
+    }
+    if !is_narrated {
+        rows.extend(losses(recorder));
     }
     for (at, actor, text) in &recorder.narration {
         let is_fault = *actor == Lane::Plan.to_string();
@@ -137,7 +156,10 @@ pub(super) fn rows(recorder: &Recorder, violation: &Violation) -> Vec<Row> {
         };
         rows.push(Row::new(*at, class, actor, text.clone()));
     }
-    rows.sort_by_key(|row| row.at);
+    rows.sort_by_key(|row| {
+        let record = row.records.first().copied().unwrap_or(usize::MAX);
+        (row.class != Class::Settings, row.at, record)
+    });
     if marked.is_empty() {
         let times = records
             .last()
@@ -152,32 +174,6 @@ pub(super) fn rows(recorder: &Recorder, violation: &Violation) -> Vec<Row> {
         ));
     }
     rows
-}
-
-/// Returns `None` for a message that was sent just before the end of the run.
-fn loss_row(records: &[Record], loss: &Loss) -> Option<Row> {
-    let fate = match loss.fate {
-        Fate::Lost => "lost",
-        Fate::Dropped => "dropped for lack of a link",
-        Fate::Pending if records.last()?.at.since(loss.at) > LATE => "never arrives",
-        Fate::Pending => return None,
-    };
-    let text = format!("to {}, {fate}: {}", loss.to, loss.text);
-    Some(Row {
-        at: loss.at,
-        ..Row::of(records, loss.record, Class::Loss, text)
-    })
-}
-
-/// Returns the last message that each server got from each peer. If a run ends without progress,
-/// these show what the servers keep repeating, or which of them has fallen silent.
-fn last_exchange(records: &[Record], messages: &BTreeMap<usize, Vec<String>>) -> Vec<usize> {
-    let reads = messages
-        .keys()
-        .filter(|at| records[**at].kind == "received");
-    let by_direction = reads.map(|&at| ((records[at].lane, records[at].peer), at));
-    let last: BTreeMap<_, _> = by_direction.collect();
-    last.into_values().collect()
 }
 
 struct Reader<'a> {
@@ -209,7 +205,7 @@ impl Reader<'_> {
                 self.connected.insert(record.link);
                 (Class::Client, has_message)
             }
-            (Lane::Client(_), _) => (Class::Routine, self.connected.remove(&record.link)),
+            (Lane::Client(_), _) => (Class::Link, self.connected.remove(&record.link)),
             (_, "event") => return self.classify_event(index),
             (_, "crashed" | "done" | "disk-failed") => (Class::Fault, true),
             // A `heal` does not say whom it resumes.
@@ -235,8 +231,8 @@ impl Reader<'_> {
             }
             (_, "stored") => (Class::Cause, is_cause),
             (_, "recovered") => {
-                let end = record.text.split_once(" up to record ");
-                (Class::Routine, end.is_some_and(|(_, next)| next != "0"))
+                let tag = self.recorder.tags.get(&index);
+                (Class::Routine, matches!(tag, Some(Tag::Recovery)))
             }
             _ => return None,
         };
@@ -259,42 +255,31 @@ impl Reader<'_> {
         }
     }
 
-    /// The simulator does not depend on the core or the driver, so it recognises their events about
-    /// connections by their text.
     fn classify_event(&mut self, index: usize) -> Option<Class> {
         let record = &self.recorder.records[index];
         let who = (record.lane, record.incarnation);
-        let level = self.recorder.levels.get(&index).copied()?;
-        let mut words: Vec<_> = record.text.split(' ').take(7).collect();
-        // An event of a service begins with the service's name.
-        if words[0].ends_with(':') && words[0] != "driver:" {
-            words.remove(0);
-        }
-        match (&words[..], level) {
-            (_, Level::Warn) => Some(Class::Notable),
-            (
-                ["driver:", ..]
-                | ["peer", _, "starts", "after", "broadcast", ..]
-                | ["connection", _, "closed:", ..]
-                | ["connection", _, "with", "peer", _, "closed:", ..],
-                _,
-            ) => None,
-            (["peer", _, "up", "on", _], _) => {
-                self.suspicious.contains(&who).then_some(Class::Routine)
-            }
-            (["peer", _, "down", "on", ..], _) => {
+        let Tag::Event { level, news, .. } = *self.recorder.tags.get(&index)? else {
+            return None;
+        };
+        match (news, level) {
+            (_, Level::Warn) | (None, Level::Info) => Some(Class::Notable),
+            (None, Level::Debug) => Some(Class::Routine),
+            (Some(LinkNews::Up), _) => self.suspicious.contains(&who).then_some(Class::Link),
+            (Some(LinkNews::Down), _) => {
                 self.suspicious.insert(who);
-                Some(Class::Routine)
+                Some(Class::Link)
             }
-            (_, Level::Info) => Some(Class::Notable),
-            (_, Level::Debug) => Some(Class::Routine),
+            (Some(_), _) => None,
         }
     }
 
     /// Returns the sync or the crash that ends a write.
     fn end_of_write(&self, index: usize) -> Option<&Record> {
         let (write, later) = self.recorder.records[index..].split_first()?;
-        later.iter().find(|record| {
+        // After a gap in the recording, a sync may be that of another write.
+        let later = later.iter().zip(write.step + 1..);
+        let mut later = later.map_while(|(record, step)| (record.step == step).then_some(record));
+        later.find(|record| {
             (record.lane, record.incarnation) == (write.lane, write.incarnation)
                 && matches!(record.kind, "stored" | "killed" | "crashed" | "failed")
         })
@@ -313,9 +298,7 @@ impl Reader<'_> {
             }
             (None, _) => record.text.clone(),
         };
-        let peer = record
-            .peer
-            .map_or_else(|| "a peer".to_owned(), |peer| peer.to_string());
+        let peer = peer(record);
         match (record.lane, record.kind) {
             (Lane::Client(_), "sent") => format!("sends: {text}"),
             (Lane::Client(_), "received") => format!("gets: {text}"),
@@ -324,15 +307,7 @@ impl Reader<'_> {
                 format!("from {peer}, a read that splits a line: {}", record.text)
             }
             (_, "sent") => format!("to {peer}: {text}"),
-            (_, "received") => {
-                let sent = record.from.last().and_then(|step| position(records, *step));
-                match sent.map(|sent| records[sent].at) {
-                    Some(at) if record.at.since(at) > LATE => {
-                        format!("from {peer}, sent at {at}: {text}")
-                    }
-                    Some(_) | None => format!("from {peer}: {text}"),
-                }
-            }
+            (_, "received") => arrival(records, index, &text),
             (_, "storing") => match self.end_of_write(index) {
                 Some(end) if end.kind == "stored" => {
                     format!("storing {text} (synced at {})", end.at)
@@ -350,6 +325,24 @@ impl Reader<'_> {
             (_, kind) => format!("{kind} {text}"),
         }
     }
+}
+
+/// Describes a server's read of a message.
+pub(super) fn arrival(records: &[Record], index: usize, message: &str) -> String {
+    let read = &records[index];
+    let sent = read.from.last().and_then(|step| position(records, *step));
+    match sent.map(|sent| records[sent].at) {
+        Some(at) if read.at.since(at) > LATE => {
+            format!("from {}, sent at {at}: {message}", peer(read))
+        }
+        Some(_) | None => format!("from {}: {message}", peer(read)),
+    }
+}
+
+fn peer(record: &Record) -> String {
+    record
+        .peer
+        .map_or_else(|| "a peer".to_owned(), |peer| peer.to_string())
 }
 
 fn actor(record: &Record) -> String {

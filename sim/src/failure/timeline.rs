@@ -2,16 +2,17 @@
 
 use super::rows::{Class, Row, rows};
 use crate::observer::Violation;
-use crate::trace::Recorder;
+use crate::trace::{GIST, Recorder, gist};
 use chatroom_machine::Duration;
 use std::collections::{BTreeMap, BTreeSet};
+use std::iter::once;
 
 /// The most rows that a timeline shows.
 const MAX_ROWS: usize = 60;
 /// Servers that emit the same event within this time share a row.
 const ECHO: Duration = Duration::from_millis(20);
 /// The most characters in the text of a row. Marked rows and messages get a multiple.
-const MAX_TEXT: usize = 130;
+pub(super) const MAX_TEXT: usize = 130;
 /// A word from the violation's text identifies rows only if at most this many contain it.
 const MAX_MENTIONS: usize = 12;
 /// The same for a name with several parts, such as `r3.12`, which is seldom there by chance.
@@ -21,7 +22,7 @@ const MAX_MENTIONS_OF_NAME: usize = 40;
 fn timeline(recorder: &Recorder, violation: &Violation) -> Vec<(Row, bool)> {
     let mut rows = rows(recorder, violation);
     mark_named(&mut rows, &violation.text);
-    let rows = merge_echoes(fold(merge_losses(rows)));
+    let rows = merge_echoes(fold(rows));
     let is_shown = select(&rows);
     rows.into_iter().zip(is_shown).collect()
 }
@@ -46,7 +47,13 @@ pub(super) fn lines(recorder: &Recorder, violation: &Violation, has_commands: bo
         .unwrap_or(0);
     let actors = shown.map(|(row, _)| row.actor.len()).max().unwrap_or(0);
     let omitted = rows.iter().filter(|(_, is_shown)| !is_shown);
-    let omitted = count(omitted.map(|(row, _)| row));
+    let mut omitted = count(omitted.map(|(row, _)| row));
+    if recorder.skipped > 0 {
+        omitted.push(format!(
+            "{} unrecorded events of this long run",
+            recorder.skipped
+        ));
+    }
     // A reader must know where faults or requests are missing. For the rest, the total is enough.
     rows.retain(|(row, is_shown)| *is_shown || row.class <= Class::Client);
     let mut lines = Vec::new();
@@ -54,8 +61,9 @@ pub(super) fn lines(recorder: &Recorder, violation: &Violation, has_commands: bo
         lines.push(if let [(row, true)] = group {
             let (mark, width) = match row.class {
                 Class::Marked => ('>', 4 * MAX_TEXT),
-                Class::Client | Class::Cause | Class::Loss => (' ', 2 * MAX_TEXT),
-                Class::Fault | Class::Notable | Class::Routine => (' ', MAX_TEXT),
+                Class::Settings => (' ', usize::MAX),
+                Class::Client | Class::Cause | Class::Exchange | Class::Loss => (' ', 2 * MAX_TEXT),
+                Class::Fault | Class::Notable | Class::Routine | Class::Link => (' ', MAX_TEXT),
             };
             let time = row.at.to_string();
             let text = shorten(&row.text, width);
@@ -64,7 +72,7 @@ pub(super) fn lines(recorder: &Recorder, violation: &Violation, has_commands: bo
             format!(
                 "  {:>times$}  ({})",
                 "…",
-                count(group.iter().map(|(row, _)| row))
+                count(group.iter().map(|(row, _)| row)).join(", ")
             )
         });
     }
@@ -74,43 +82,9 @@ pub(super) fn lines(recorder: &Recorder, violation: &Violation, has_commands: bo
         } else {
             ""
         };
-        lines.push(format!("  omitted: {omitted}{hint}"));
+        lines.push(format!("  omitted: {}{hint}", omitted.join(", ")));
     }
     lines
-}
-
-/// Combines the copies of a broadcast that have met the same fate.
-fn merge_losses(rows: Vec<Row>) -> Vec<Row> {
-    let mut merged: Vec<Row> = Vec::new();
-    for row in rows {
-        let simultaneous = merged
-            .iter_mut()
-            .rev()
-            .take_while(|other| other.at == row.at);
-        let mut losses =
-            simultaneous.filter(|other| (other.class, &other.actor) == (Class::Loss, &row.actor));
-        if row.class == Class::Loss
-            && let Some((to, rest)) = row.text.split_once(", ")
-            && let Some(other) = losses.find(|other| {
-                other
-                    .text
-                    .split_once(", ")
-                    .is_some_and(|(_, theirs)| theirs == rest)
-            })
-        {
-            let receivers = &other.text[..other.text.len() - rest.len() - ", ".len()];
-            let receiver = to.trim_start_matches("to ");
-            if !receivers.split(' ').any(|known| known == receiver) {
-                other
-                    .text
-                    .insert_str(receivers.len(), &format!(" and {receiver}"));
-            }
-            other.records.extend(row.records);
-        } else {
-            merged.push(row);
-        }
-    }
-    merged
 }
 
 /// Combines simultaneous faults, and series of events or losses that differ only in their numbers.
@@ -120,16 +94,21 @@ fn fold(rows: Vec<Row>) -> Vec<Row> {
         (one.class, &one.actor) == (next.class, &next.actor)
             && match one.class {
                 Class::Fault => one.at == next.at,
-                Class::Loss | Class::Notable | Class::Routine => {
+                Class::Loss | Class::Notable | Class::Routine | Class::Link => {
                     !one.is_named && !next.is_named && shape(one) == shape(next)
                 }
-                Class::Marked | Class::Client | Class::Cause => false,
+                Class::Settings
+                | Class::Marked
+                | Class::Client
+                | Class::Cause
+                | Class::Exchange => false,
             }
     };
     let with_text = |rows: &[Row], text| Row {
         actor: rows[0].actor.clone(),
         text,
         records: rows.iter().flat_map(|row| row.records.clone()).collect(),
+        content: rows[0].content.clone(),
         ..rows[0]
     };
     let mut folded = Vec::new();
@@ -194,45 +173,83 @@ fn merge_echoes(rows: Vec<Row>) -> Vec<Row> {
     merged.into_iter().map(describe).collect()
 }
 
-/// Returns which rows are shown. The classes share the room by weight, and each fills its share
-/// with the rows that most closely precede a marked one, however long the run went on afterwards.
+/// Returns which rows are shown. The classes share the room by weight. Within a class, each kind gets
+/// one row, and the rarer a kind is, the sooner it gets more. Each begins with the rows that most
+/// closely precede a marked one, however long the run went on afterwards.
 fn select(rows: &[Row]) -> Vec<bool> {
     let marks: Vec<_> = (0..rows.len())
         .filter(|at| rows[*at].class == Class::Marked)
         .collect();
+    let last = marks.last().map(|mark| rows[*mark].at);
+    let is_output = |at: usize| rows[at].class == Class::Cause && Some(rows[at].at) == last;
     let distance = |at: usize| {
         if rows[at].class == Class::Marked {
             let nth = marks.partition_point(|mark| *mark < at);
             return nth.min(marks.len() - 1 - nth);
         }
         match marks.get(marks.partition_point(|mark| *mark < at)) {
-            Some(_) if rows[at].is_named => 0,
             Some(next) => next - at,
+            None if is_output(at) => 0,
             None => rows.len() + at,
         }
     };
     let mut order: Vec<_> = (0..rows.len()).collect();
     order.sort_by_cached_key(|at| distance(*at));
-    let mut spent = BTreeMap::new();
-    let mut costs = vec![0; rows.len()];
-    for &at in &order {
-        let spent = spent.entry(rows[at].class).or_insert(0_usize);
-        *spent += match rows[at].class {
-            Class::Marked | Class::Fault => 2,
-            _ if rows[at].is_named => 2,
-            Class::Client => 3,
-            Class::Cause | Class::Notable => 5,
-            Class::Loss | Class::Routine => 8,
-        };
-        costs[at] = *spent;
+    // What follows the last mark cannot have caused it, so it only gets room that is left over. The
+    // exception is the output of the guilty handler.
+    let is_late = |at| Some(&at) > marks.last() && !is_output(at);
+    let share = |at: usize| (is_late(at), rows[at].class);
+    // Kinds form a tree, whose leaves are ordered first.
+    let kinds: Vec<_> = rows.iter().map(kind).collect();
+    for depth in (1..=1 + GIST).rev() {
+        let group = |at: usize| (share(at), kinds[at].get(..depth).unwrap_or(&kinds[at]));
+        let turns = turns(&order, group);
+        let mut sizes = BTreeMap::new();
+        sizes.extend(order.iter().map(|&at| (group(at), turns[at])));
+        order.sort_by_cached_key(|&at| (turns[at] - 1) * sizes[&group(at)]);
     }
-    // What follows the last mark cannot have caused it, so it only gets room that is left over.
-    order.sort_by_key(|at| (Some(at) > marks.last(), costs[*at]));
+    let in_class = turns(&order, share);
+    let among_named = turns(&order, |at| (is_late(at), rows[at].is_named));
+    order.sort_by_key(|&at| {
+        let weight = match rows[at].class {
+            Class::Settings => 0,
+            Class::Marked | Class::Fault | Class::Notable => 2,
+            Class::Client => 3,
+            Class::Cause | Class::Exchange => 4,
+            Class::Routine => 6,
+            Class::Loss => 8,
+            Class::Link => 24,
+        };
+        let cost = weight * in_class[at];
+        // What the violation names has a further share.
+        let named = rows[at].is_named.then(|| cost.min(3 * among_named[at]));
+        (is_late(at), named.unwrap_or(cost))
+    });
     let mut is_shown = vec![false; rows.len()];
     for at in order.into_iter().take(MAX_ROWS) {
         is_shown[at] = true;
     }
     is_shown
+}
+
+/// Many protocols give all their events one kind, and messages have none, so their words refine it.
+fn kind(row: &Row) -> Vec<&str> {
+    let content = row.content.iter();
+    content
+        .flat_map(|(kind, text)| once(*kind).chain(gist(text)))
+        .collect()
+}
+
+/// Numbers the rows of each group from 1, in the given order. The result is indexed by row.
+fn turns<K: Ord>(order: &[usize], group: impl Fn(usize) -> K) -> Vec<usize> {
+    let mut counts = BTreeMap::new();
+    let mut turns = vec![0; order.len()];
+    for &at in order {
+        let count = counts.entry(group(at)).or_insert(0);
+        *count += 1;
+        turns[at] = *count;
+    }
+    turns
 }
 
 /// Returns the words of a text, and its names with several parts, each with how many rows may mention
@@ -253,7 +270,9 @@ fn mark_named(rows: &mut [Row], reason: &str) {
         .map(|(word, most)| (word, (most, BTreeSet::new())))
         .collect();
     for (at, row) in rows.iter().enumerate() {
-        for (word, _) in words(&row.text) {
+        // Our own phrases would share words such as `the` with it.
+        let text = row.content.as_ref().map_or(&row.text, |(_, text)| text);
+        for (word, _) in words(text).filter(|_| row.class != Class::Link) {
             if let Some((_, places)) = found.get_mut(word) {
                 places.insert(at);
             }
@@ -267,8 +286,8 @@ fn mark_named(rows: &mut [Row], reason: &str) {
     }
 }
 
-/// Describes omitted rows, as in `2 fault lines, 1 client line`.
-fn count<'a>(rows: impl Iterator<Item = &'a Row>) -> String {
+/// Describes omitted rows, as in `2 fault lines` and `1 client line`.
+fn count<'a>(rows: impl Iterator<Item = &'a Row>) -> Vec<String> {
     let mut counts = BTreeMap::new();
     for row in rows {
         let name = match row.class {
@@ -276,20 +295,18 @@ fn count<'a>(rows: impl Iterator<Item = &'a Row>) -> String {
             Class::Fault => "fault",
             Class::Client => "client",
             Class::Loss => "loss",
-            Class::Cause | Class::Notable | Class::Routine => "other",
+            Class::Notable | Class::Routine => "event",
+            Class::Link => "link",
+            Class::Settings | Class::Cause | Class::Exchange => "other",
         };
         *counts.entry(name).or_insert(0) += 1;
     }
     let describe =
         |(name, count)| format!("{count} {name} line{}", if count == 1 { "" } else { "s" });
-    counts
-        .into_iter()
-        .map(describe)
-        .collect::<Vec<_>>()
-        .join(", ")
+    counts.into_iter().map(describe).collect()
 }
 
-fn shorten(text: &str, width: usize) -> String {
+pub(super) fn shorten(text: &str, width: usize) -> String {
     match text.char_indices().nth(width) {
         Some((end, _)) => format!("{}…", &text[..end]),
         None => text.to_owned(),

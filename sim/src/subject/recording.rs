@@ -58,13 +58,14 @@ impl<W: World> Observer<W::Machine> for Reporter<'_, W> {
 pub(super) fn record(
     subject: &impl Subject,
     plan: &Plan,
+    recorder: Recorder,
 ) -> Result<(Recorder, Option<Violation>), PlanError> {
     let completed = subject.after_trial_run(plan);
     let plan = completed.as_ref().unwrap_or(plan);
     let (world, checker) = prepare(subject, plan)?;
     let violation = None;
     let reporter = Reporter {
-        recorder: Recorder::default(),
+        recorder,
         world: &world,
         hosts: plan.hosts,
     };
@@ -72,9 +73,20 @@ pub(super) fn record(
     let engine = Engine::new(&world, plan, observer);
     let mut engine = engine.without_hash().in_detail();
     engine.detect_floods();
-    while engine.step() && engine.observer().1.violation.is_none() {}
+    let mut dropped = Vec::new();
+    let mut is_running = true;
+    while is_running {
+        is_running = engine.step() && engine.observer().1.violation.is_none();
+        for message in engine.take_dropped() {
+            let recorder = &mut engine.observer().0.recorder;
+            if recorder.covers(message.steps, message.bytes.len()) {
+                dropped.push(message);
+            } else {
+                recorder.skipped += 1;
+            }
+        }
+    }
     let panic = engine.violation().cloned();
-    let dropped = engine.take_dropped();
     let (Reporter { mut recorder, .. }, patient) = engine.finish().observer;
     let describe = |message: &[u8]| world.describe(message);
     recorder.name_messages(&describe);

@@ -1,11 +1,12 @@
 //! Replaces the bytes that servers exchange in a recording by the messages that they make up, and
 //! finds those that never arrived.
 
-use super::{Lane, Recorder};
+use super::{Lane, Recorder, stretches};
 use crate::engine::Dropped;
 use crate::wire::{Describe, Message, Stream};
 use chatroom_machine::Instant;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 /// A message that its receiver never got.
 #[derive(Clone, Debug)]
@@ -35,6 +36,22 @@ impl Recorder {
         if self.messages.is_some() {
             return;
         }
+        let mut messages = BTreeMap::new();
+        let lengths: Vec<_> = stretches(&self.records).map(<[_]>::len).collect();
+        let mut start = 0;
+        for length in lengths {
+            messages.extend(self.name_stretch(start..start + length, describe));
+            start += length;
+        }
+        self.messages = Some(messages);
+    }
+
+    /// Does that for records between which no event was left out.
+    fn name_stretch(
+        &mut self,
+        stretch: Range<usize>,
+        describe: Describe<'_>,
+    ) -> BTreeMap<usize, Vec<String>> {
         let mut messages = BTreeMap::<_, Vec<_>>::new();
         let mut texts = BTreeMap::<_, Vec<_>>::new();
         let mut rewritten = BTreeSet::new();
@@ -42,7 +59,7 @@ impl Recorder {
         let mut sent = Vec::new();
         // Each stream with the records that have a part of its unfinished message.
         let mut streams = BTreeMap::<_, (Stream, Vec<usize>)>::new();
-        for (&index, bytes) in &self.payloads {
+        for (&index, bytes) in self.payloads.range(stretch.clone()) {
             let record = &self.records[index];
             let (Lane::Host(_), Some(Lane::Host(_))) = (record.lane, record.peer) else {
                 continue;
@@ -85,15 +102,15 @@ impl Recorder {
         for index in rewritten {
             self.records[index].text = texts[&index].join(" | ");
         }
-        self.messages = Some(messages);
-        self.find_losses(sent);
+        self.find_losses(stretch, sent);
+        messages
     }
 
-    fn find_losses(&mut self, sent: Vec<(usize, u64, String)>) {
+    fn find_losses(&mut self, stretch: Range<usize>, sent: Vec<(usize, u64, String)>) {
         // The ranges that each lane has read from each link, by their start.
         let mut read = BTreeMap::<_, BTreeMap<u64, u64>>::new();
         let mut closed = BTreeSet::new();
-        for record in &self.records {
+        for record in &self.records[stretch.clone()] {
             match (record.kind, record.range) {
                 ("received", Some((start, end))) => {
                     let ranges = read.entry((record.link, record.lane)).or_default();
@@ -120,8 +137,11 @@ impl Recorder {
             let is_overtaken = ranges.range(last_byte..).next().is_some();
             let fate = if is_overtaken || closed.contains(&record.link) {
                 Fate::Lost
-            } else {
+            } else if stretch.end == self.records.len() {
                 Fate::Pending
+            } else {
+                // Its read may have been left out.
+                continue;
             };
             self.losses.push(Loss {
                 record: index,

@@ -122,8 +122,16 @@ impl<S: Fillable> AnySubject for WithSmallDisks<S> {
     }
 
     fn record(&self, plan: &Plan) -> Result<(Recorder, Option<Violation>), PlanError> {
+        self.record_with(plan, Recorder::default())
+    }
+
+    fn record_with(
+        &self,
+        plan: &Plan,
+        empty: Recorder,
+    ) -> Result<(Recorder, Option<Violation>), PlanError> {
         let Some((judged, recorder)) = self.run(plan, Detail::Trace).transpose()? else {
-            return self.0.record(plan);
+            return self.0.record_with(plan, empty);
         };
         Ok((recorder.unwrap_or_default(), judged.verdict.violation))
     }

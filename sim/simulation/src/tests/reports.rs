@@ -3,7 +3,8 @@
 use super::*;
 use chatroom_sim::view::{Page, events, html};
 
-/// A client's `NAME` is stored and offered to all peers, and decided once they have agreed.
+/// A client's `NAME` is stored and offered to all peers, and decided once they have agreed. `ack`
+/// silently counts as a decision, and `quarrel` begins an endless exchange with server 1.
 #[derive(Default)]
 struct Offers {
     votes: u32,
@@ -45,6 +46,11 @@ impl Protocol for Offers {
     }
 
     fn command(&mut self, cx: &mut Context<'_, Said>, client: Conn, name: &str) {
+        match name {
+            "ack" => return self.decided += 1,
+            "quarrel" => return cx.send(1, b"quarrel 0"),
+            _ => {}
+        }
         cx.store(VolumeId(0), [0, name.len() as u8]);
         cx.emit_when_durable(Said(format!("stored {name}")));
         cx.broadcast_when_durable(format!("note {name}").as_bytes());
@@ -62,6 +68,8 @@ impl Protocol for Offers {
     ) -> Result<Receipt, CloseReason> {
         match str::from_utf8(body).unwrap().split_once(' ') {
             Some(("offer", name)) => cx.send(peer, format!("yes {name}").as_bytes()),
+            Some(("quarrel", _)) => cx.send(peer, b"never mind"),
+            Some(("never", _)) => cx.send(peer, format!("quarrel {}", cx.now()).as_bytes()),
             Some(("yes", name)) => {
                 self.votes += 1;
                 if self.votes == cx.servers() {
@@ -163,6 +171,59 @@ fn a_silent_handler_is_blamed_instead_of_the_next_heartbeat() {
     let report = assert_reports(&simulation, "at 500000 kill 3 rst\n", &[]);
     let mark = report.lines().rfind(|line| line.starts_with("  >"));
     assert!(mark.unwrap().ends_with("yes tea"), "{report}");
+}
+
+#[test]
+fn a_request_that_looks_like_a_heartbeat_is_blamed() {
+    let simulation = offers().always("once", |cluster| {
+        assert!(cluster.servers().all(|(_, server)| server.decided < 2));
+    });
+    assert_reports(&simulation, "at 2000000 say 0/0 \"ack\\n\"\n", &["> 2.0"]);
+}
+
+#[test]
+fn a_long_timeline_keeps_the_settings_and_a_rare_event() {
+    let simulation = failing_at_the_end().vary(|config, choice| config.protocol = choice.bits());
+    let says = (2_000..4_000).step_by(20);
+    let says: String = says
+        .map(|at| format!("at {at}000 say 0/0 \"jam\\n\"\n"))
+        .collect();
+    let mut plan = plan(&format!("at 500000 reset 2=3\n{says}"));
+    plan.net.buffer = 600;
+    let parts = [
+        "draws protocol",
+        "the plan sets: buffer 600\n",
+        "decided tea",
+        "event lines",
+    ];
+    let report = assert_plan_reports(&simulation, &plan, &parts);
+    assert!(!report.contains("early_faults"), "{report}");
+    plan.phases.warm_up = Instant::from_micros(1_000_000);
+    assert_plan_reports(&simulation, &plan, &["early_faults(false)"]);
+}
+
+#[test]
+fn a_storm_is_counted_and_only_partly_recorded() {
+    let says = [(3_100, "quarrel"), (6_500, "jam"), (7_300, "figs")];
+    let says = says.map(|(at, name)| format!("at {at}000 say 0/0 \"{name}\\n\"\n"));
+    let mut plan = plan(&says.concat());
+    (plan.net.latency, plan.net.jitter) = (Duration::from_micros(60), Duration::ZERO);
+    plan.notes.insert("flood-limit".into(), "100000000".into());
+    let parts = ["decided jam", " like it since ", " unrecorded events"];
+    let simulation = failing_at_the_end().recovery_time(Duration::from_millis(1_500));
+    let report = assert_plan_reports(&simulation, &plan, &parts);
+    let repeated: Vec<_> = report
+        .lines()
+        .filter(|line| line.contains("never mind"))
+        .collect();
+    assert!(
+        matches!(repeated[..], [line] if line.contains(" times since ")),
+        "{report}"
+    );
+    assert!(
+        !report.contains("lost") && !report.contains("never arrives"),
+        "{report}"
+    );
 }
 
 #[test]

@@ -157,6 +157,14 @@ impl<S: AnySubject> AnySubject for WithBackups<S> {
         self.of(plan).record(plan)
     }
 
+    fn record_with(
+        &self,
+        plan: &Plan,
+        recorder: Recorder,
+    ) -> Result<(Recorder, Option<Violation>), PlanError> {
+        self.of(plan).record_with(plan, recorder)
+    }
+
     fn options(&self) -> String {
         self.others.options()
     }
