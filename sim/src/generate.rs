@@ -2,20 +2,19 @@
 //! and a quiet period in which the servers must recover.
 //!
 //! Every protocol gets its faults from this generator. The protocol's [`Commands`] supply the
-//! workload, and say which failures it claims to tolerate. The seed chooses one of seven schedules:
+//! workload, and say which failures it claims to tolerate. The seed chooses one of six schedules:
 //!
 //! - *Scattered*: independent faults of all kinds overlap for a few seconds.
 //! - *Storm*: crashes, pauses and partitions come in rounds, with time for progress between them.
 //! - *Majority*: only a bare majority is connected, and its members are exchanged.
 //! - *Interruptions*: whoever sends one kind of message leaves such a majority, with a backlog.
-//! - *Absences*: long pauses and partitions come in rounds.
 //! - *Rollback*: one disk is restored from an old image, if [`Commands::notices_old_disks`].
 //! - *Small*: a few conflicting requests meet faults between single messages, if the workload
 //!   has [`Commands::SMALL_RUNS`]. The seed tries several such runs, and keeps the first that fails.
 //!
 //! A [subject](crate::subject) completes all but scattered plans in a *trial run*, in which clients
-//! send a steady stream of requests. With a storm or a majority, the trial run also injects faults
-//! that coincide with state changes such as elections. These requests and faults are then added to
+//! send a steady stream of requests. The trial run also injects faults that coincide with state
+//! changes such as elections, and may make the links lossy. These requests and faults are then added to
 //! the plan as ordinary changes.
 //!
 //! [`Subject::plan`](crate::subject::Subject::plan) can safely filter out the faults that its
@@ -341,10 +340,6 @@ pub fn generate_for<C: Commands>(
             Some(majority) => Tactic::Interruptions(majority),
             None => builder.add_storm(),
         }),
-        Schedule::Absences => {
-            builder.add_absences();
-            Some(Tactic::Strikes(Vec::new()))
-        }
         Schedule::Scattered => {
             if may_roll_back {
                 add_old_disk(&mut builder.plan, choice.on("old disk"));

@@ -61,11 +61,14 @@ impl<'a> Message<'a> {
 
     /// Returns the protocol's own description. A decoder may panic on corrupted bytes.
     pub(crate) fn described(self, describe: Describe<'_>) -> Option<String> {
+        self.described_in_full(describe).map(|text| abridged(&text))
+    }
+
+    pub(crate) fn described_in_full(self, describe: Describe<'_>) -> Option<String> {
         if self.is_upkeep() {
             return None;
         }
-        let text = panics::catch(|| describe(self.body)).ok()??;
-        Some(abridged(&text))
+        panics::catch(|| describe(self.body)).ok()?
     }
 
     /// Returns its size and its first bytes, if it is not text.

@@ -6,9 +6,8 @@ use super::MS;
 use crate::names::{Host, Peer};
 use crate::random::Choice;
 use crate::wire::{self, Describe};
-use chatroom_machine::VolumeId;
+use chatroom_machine::{Event, VolumeId};
 use std::collections::BTreeMap;
-use std::fmt::Display;
 use std::io::Write;
 
 /// How long a kind must have been absent to be a cue. This is above a typical heartbeat interval.
@@ -17,8 +16,6 @@ const QUIET: u64 = 200 * MS;
 const WRITES: u64 = 4;
 /// How many bytes at the start of a line can determine its kind.
 const PREFIX: usize = 48;
-/// The first words of the core's events about links.
-const LINK_EVENTS: [&str; 2] = ["peer", "connection"];
 
 /// A line or an event that suggests a state change.
 pub(super) struct Cue {
@@ -98,7 +95,10 @@ impl Cues {
         self.streams.insert((host, link), stream);
     }
 
-    pub(super) fn emitted(&mut self, host: Host, event: &dyn Display, now: u64) -> Option<Cue> {
+    pub(super) fn emitted(&mut self, host: Host, event: &impl Event, now: u64) -> Option<Cue> {
+        if event.link_news().is_some() {
+            return None;
+        }
         let mut prefix = [0; PREFIX];
         // Formatting ends with an error once the prefix is full.
         let _ = write!(&mut prefix[..], "{event}");
@@ -147,7 +147,7 @@ impl Cues {
                     return;
                 }
                 let kind = message
-                    .described(describe)
+                    .described_in_full(describe)
                     .map(|text| kind_of_description(&text));
                 self.are_described.get_or_insert(kind.is_some());
                 let new = kind.and_then(|kind| self.last_seen.cue_of(sender, *receiver, kind, now));
@@ -172,20 +172,15 @@ impl Cues {
 /// Hashes the first word of a reply or an event, or the first two of a message, which begins with its protocol's
 /// name. Numbers and ids do not count as words, but a name such as `p1a` does.
 fn kind_of(line: &[u8], is_message: bool) -> Option<u64> {
+    if is_message && wire::is_upkeep(line) {
+        return None;
+    }
     let mut words = line
         .split(|&byte| !byte.is_ascii_alphanumeric() && byte != b'-' && byte != b'_')
         .filter(|word| word.first().is_some_and(u8::is_ascii_alphabetic))
         .filter(|word| word.iter().filter(|byte| byte.is_ascii_digit()).count() <= 1)
         .filter_map(|word| str::from_utf8(word).ok());
     let first = words.next()?;
-    let is_routine = if is_message {
-        wire::is_upkeep(line)
-    } else {
-        LINK_EVENTS.contains(&first)
-    };
-    if is_routine {
-        return None;
-    }
     let second = words.next().filter(|_| is_message).unwrap_or_default();
     Some(Choice::seed(0).on(first).on(second).bits())
 }

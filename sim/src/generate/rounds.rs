@@ -22,19 +22,11 @@ impl<C: Commands> PlanBuilder<'_, C> {
         let choice = self.choice.on("rounds");
         let mut kinds = self.draw_kinds(choice.on("kinds"));
         self.add_delays(choice.on("delays"));
-        self.add_rounds(&kinds, Kind::length, choice);
+        self.add_rounds(&kinds, choice);
         // A subject that removes a kind of fault should find it here, and not only after the trial run.
         let events = &self.plan.events;
         kinds.retain(|kind| events.iter().any(|event| kind.begins_with(&event.change)));
         Tactic::Strikes(kinds)
-    }
-
-    /// Adds faults that outlast the default suspicion timeout and an election.
-    pub(super) fn add_absences(&mut self) {
-        let mut kinds = Kind::weighted(self.families);
-        kinds.retain(|kind| !matches!(kind, Kind::Hold | Kind::Reset));
-        let length = |_, choice: Choice| choice.on("length").between(1_000 * MS, 2_200 * MS);
-        self.add_rounds(&kinds, length, self.choice.on("absences"));
     }
 
     /// Returns the requests for a trial run, each with the number of its client.
@@ -96,7 +88,7 @@ impl<C: Commands> PlanBuilder<'_, C> {
         }
     }
 
-    fn add_rounds(&mut self, kinds: &[Kind], length: fn(Kind, Choice) -> u64, choice: Choice) {
+    fn add_rounds(&mut self, kinds: &[Kind], choice: Choice) {
         let longest_rest = choice.on("pace").between(100 * MS, 1_200 * MS);
         let mut at = WARM_UP;
         for choice in (0..).map(|round| choice.at(round)) {
@@ -104,7 +96,7 @@ impl<C: Commands> PlanBuilder<'_, C> {
             let Some(kind) = choice.on("kind").pick(kinds) else {
                 return;
             };
-            let end = at + length(*kind, choice);
+            let end = at + kind.length(choice);
             if end >= self.heal {
                 return;
             }

@@ -15,9 +15,6 @@ pub(super) enum Schedule {
     Majority,
     /// A bare majority in which the same step is [interrupted](super::interruptions) again and again.
     Interruptions,
-    /// Rounds of long pauses and partitions, and nothing else. The others carry on, while a deposed
-    /// leader keeps its stale state.
-    Absences,
     /// The restore of an old disk image, and the restarts that make it matter.
     Rollback,
     /// Several [small runs](super::small). They find the races whose damage later writes would cover.
@@ -25,15 +22,16 @@ pub(super) enum Schedule {
 }
 
 impl Schedule {
+    /// A seed of small runs costs several long runs. Evaluate any change to these shares with
+    /// `tools/bench/detection.py`.
     pub(super) fn draw<C: Commands>(profile: Profile, choice: Choice) -> Self {
         match (profile, choice.on("has rounds").below(100)) {
             (Profile::Calm | Profile::Bytes, _) => Self::Scattered,
-            _ if C::SMALL_RUNS > 0 && choice.on("is small").chance(200) => Self::Small,
-            _ if choice.on("interrupts").chance(150) => Self::Interruptions,
-            (_, 70..) => Self::Scattered,
-            (Profile::Chaos | Profile::Swarm, 55..) => Self::Absences,
-            _ if choice.on("bare").chance(450) => Self::Majority,
-            _ => Self::Storm,
+            _ if C::SMALL_RUNS > 0 && choice.on("is small").chance(100) => Self::Small,
+            (_, ..20) => Self::Storm,
+            (_, 20..50) => Self::Majority,
+            (_, 50..75) => Self::Interruptions,
+            (_, 75..) => Self::Scattered,
         }
     }
 
@@ -56,11 +54,6 @@ impl Schedule {
                 families.crash |= choice.on("restarts").chance(500);
                 families.connects = true;
                 families.reset = true;
-            }
-            Self::Absences => {
-                families.crash = false;
-                families.stop = false;
-                families.pause |= !families.cut || choice.on("pauses").chance(500);
             }
             // Each run chooses among these by itself, and its messages arrive whole.
             Self::Small => {

@@ -195,7 +195,10 @@ impl<'a> Data<'a> {
     fn records(&mut self, page: &'a Page<'a>, diagram: &Diagram) {
         let records = &page.recorder.records;
         let lane_index: BTreeMap<Lane, u64> = diagram.lanes.iter().copied().zip(0..).collect();
-        self.numbers("step", records.first().map(|record| record.step));
+        // The index and the step of the first record, and of each that follows a gap in the recording.
+        let follows_gap = |at: &usize| *at == 0 || records[*at].step != records[*at - 1].step + 1;
+        let starts = (0..records.len()).filter(follows_gap);
+        self.numbers("step", starts.flat_map(|at| [at as u64, records[at].step]));
         let mut last = 0;
         self.list("at", records, |data, record| {
             let at = record.at.as_micros();

@@ -10,7 +10,16 @@ addEventListener("error", (event) => fail(event.message));
 const data = JSON.parse($("recording").textContent);
 const count = data.at.length;
 const laneCount = data.lanes.length;
-const firstStep = data.step[0] ?? 0;
+// Each stretch of consecutive events, as the index and the step of its first one.
+const stretches = Array.from({ length: data.step.length / 2 }, (_, k) => data.step.slice(2 * k, 2 * k + 2));
+function stepOf(i) {
+  const [index, step] = stretches.findLast(([index]) => index <= i);
+  return step + i - index;
+}
+function indexOfStep(wanted) {
+  const [index, step] = stretches.findLast(([, step]) => step <= wanted) ?? [NaN, NaN];
+  return index + wanted - step;
+}
 const ints = (list) => Int32Array.from(list);
 const laneOf = ints(data.lane), kindOf = ints(data.kind), textOf = ints(data.text);
 const lifeOf = ints(data.life), linkOf = Float64Array.from(data.link), peerOf = ints(data.peer);

@@ -2,7 +2,7 @@
 
 const announce = (text) => { $("live").textContent = text; };
 const showStatus = () => {
-  const place = state.pick >= 0 ? `event ${firstStep + state.pick} selected · ` : "";
+  const place = state.pick >= 0 ? `event ${stepOf(state.pick)} selected · ` : "";
   $("status").textContent = `${place}${shown.length} of ${count} events shown`;
   $("matches").textContent = state.searching ? `${matches.length} found` : "";
   $("matches").dataset.of = state.words;
@@ -25,7 +25,7 @@ const pick = (i) => {
     else keepInSight(i);
     announce(`${seconds(at[i])}, ${describe(i)}${isCulprit[i] ? ", violates the property" : ""}`);
     try {
-      history.replaceState(null, "", `#${firstStep + i}`);
+      history.replaceState(null, "", `#${stepOf(i)}`);
     } catch { /* Some browsers allow no fragment in the address of a local file. */ }
   }
   showEvent();
@@ -359,7 +359,7 @@ const showHead = () => {
   $("alarm").hidden = false;
   $("property").textContent = data.violation.property;
   $("broken").textContent = data.violation.text;
-  const buttons = culprits.slice(0, 12).map((i) => make("button", { type: "button", title: describe(i), onclick: () => pick(i) }, `#${firstStep + i} ${whoWord(i)}`));
+  const buttons = culprits.slice(0, 12).map((i) => make("button", { type: "button", title: describe(i), onclick: () => pick(i) }, `#${stepOf(i)} ${whoWord(i)}`));
   if (culprits.length > 12) buttons.push(`and ${culprits.length - 12} more: press v`);
   $("culprits").replaceChildren(...buttons);
 };
@@ -371,7 +371,7 @@ refilter();
 showFilters();
 layOut();
 listen();
-const named = Number(location.hash.slice(1)) - firstStep;
+const named = indexOfStep(Number(location.hash.slice(1)));
 if (location.hash.length > 1 && named >= 0 && named < count) pick(named);
 else {
   pick(culprits.length ? culprits[culprits.length - 1] : -1);

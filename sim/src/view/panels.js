@@ -27,11 +27,11 @@ const showEvent = () => {
     return lines;
   };
   if (into.length) {
-    fact("follows from", ...some(into, (a) => jumpTo(arrowFrom[a], `#${firstStep + arrowFrom[a]} ${describe(arrowFrom[a])}`)));
+    fact("follows from", ...some(into, (a) => jumpTo(arrowFrom[a], `#${stepOf(arrowFrom[a])} ${describe(arrowFrom[a])}`)));
   }
   if (out.length) {
     fact("leads to", ...some(out, (a) => {
-      if (arrowTo[a] >= 0) return jumpTo(arrowTo[a], `#${firstStep + arrowTo[a]} ${describe(arrowTo[a])}`);
+      if (arrowTo[a] >= 0) return jumpTo(arrowTo[a], `#${stepOf(arrowTo[a])} ${describe(arrowTo[a])}`);
       const what = arrowKind[a] === LOST ? "lost in flight" : "still in flight at the end";
       const content = data.names[a] || `${arrowBytes[a]} bytes`;
       return make("span", { className: arrowKind[a] === LOST ? "lost" : "none" }, `${content} ${what}`);
@@ -43,7 +43,7 @@ const showEvent = () => {
   });
   fact("vector clock", clock);
   const parts = [
-    make("h2", {}, kindWord(i), make("small", {}, whoWord(i)), make("small", {}, `#${firstStep + i}`)),
+    make("h2", {}, kindWord(i), make("small", {}, whoWord(i)), make("small", {}, `#${stepOf(i)}`)),
     ...(textWord(i) ? [make("p", { className: "said" }, textWord(i))] : []),
   ];
   if (isCulprit[i]) parts.splice(1, 0, make("p", { className: "lost", style: "margin:0 0 6px" }, `one of the events that violate ${data.violation.property}`));
@@ -122,6 +122,6 @@ const showLogs = () => {
     if (from === until) column.append(make("p", {}, "empty"));
     columns.append(column);
   });
-  const when = state.pick < 0 ? "at the end" : `at #${firstStep + state.pick}`;
+  const when = state.pick < 0 ? "at the end" : `at #${stepOf(state.pick)}`;
   $("logs").replaceChildren(make("h2", {}, `Logs ${when}`), columns);
 };

@@ -3,7 +3,10 @@
 //! The commands go into a plan. Each host has numbered clients.
 
 use super::pipelines::PREFIX;
-use crate::paxos::{LAST, change_members, draw_durability, draw_snapshot_size, replace_member};
+use crate::paxos::{
+    LAST, change_members, draw_durability, draw_snapshot_size, replace_member,
+    tolerated_disk_losses,
+};
 use crate::slow;
 use chatroom_machine::ListenerId;
 use chatroom_paxos::MASTERS;
@@ -32,6 +35,7 @@ const SUBSCRIBER: u8 = 7;
 struct Clients {
     profile: Profile,
     greeting: Option<&'static [u8]>,
+    disk_losses: u8,
 }
 
 /// Returns the plan of a seed.
@@ -54,7 +58,11 @@ pub(crate) fn generate_with_greeting(
         plan.notes.insert("recall".to_owned(), recalled.to_owned());
         draw_durability(plan, choice);
         draw_snapshot_size(plan, choice);
-        Clients { profile, greeting }
+        Clients {
+            profile,
+            greeting,
+            disk_losses: tolerated_disk_losses(plan),
+        }
     })
 }
 
@@ -348,7 +356,7 @@ impl Commands for Clients {
     }
 
     fn tolerated_disk_losses(&self) -> u8 {
-        2
+        self.disk_losses
     }
 
     fn add_replacement(&self, builder: &mut PlanBuilder<'_, Self>, host: Host, at: u64) {

@@ -35,6 +35,7 @@ struct Clients {
     chat: Chat,
     is_ephemeral: bool,
     hosts: u16,
+    disk_losses: u8,
 }
 
 pub(super) fn generate(chat: Chat, seed: u64, profile: Profile) -> Plan {
@@ -50,6 +51,7 @@ pub(super) fn generate(chat: Chat, seed: u64, profile: Profile) -> Plan {
             chat,
             is_ephemeral: plan.notes.contains_key(MEMORY.0),
             hosts: plan.hosts,
+            disk_losses: tolerated_disk_losses(plan),
         }
     })
 }
@@ -70,6 +72,11 @@ pub(crate) fn draw_snapshot_size(plan: &mut Plan, choice: Choice) {
         plan.notes
             .insert(SNAPSHOT_NOTE.to_owned(), bytes.to_string());
     }
+}
+
+/// Returns how many disks a run may lose. A majority must be left to replace them.
+pub(crate) fn tolerated_disk_losses(plan: &Plan) -> u8 {
+    ((plan.hosts - 1) / 2).min(2) as u8
 }
 
 /// Sends an operator's command about the member `id` to any server.
@@ -175,8 +182,7 @@ impl Commands for Clients {
     }
 
     fn tolerated_disk_losses(&self) -> u8 {
-        // A majority must be left to replace them.
-        ((self.hosts - 1) / 2).min(2) as u8
+        self.disk_losses
     }
 
     /// Without disks, the log would be lost with a majority, and nothing could be checked after that.

@@ -31,4 +31,6 @@ pub(crate) use servers::decoder;
 pub(crate) use availability::{Availability, Doubt};
 #[doc(hidden)]
 pub use generate::{LAST, draw_durability};
-pub(crate) use generate::{change_members, draw_snapshot_size, replace_member};
+pub(crate) use generate::{
+    change_members, draw_snapshot_size, replace_member, tolerated_disk_losses,
+};

@@ -4,8 +4,9 @@ use super::unique_tickets;
 use crate::*;
 use chatroom_sim::failure::Failure;
 use chatroom_sim::linearizability::{Linearizability, Model, Reply, Request};
-use chatroom_sim::plan::{Change, Plan};
+use chatroom_sim::plan::{Change, DiskFault, Plan};
 use chatroom_sim::subject::{AnySubject, Subject, sweep_seed};
+use chatroom_sim::trace::Record;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
@@ -287,4 +288,52 @@ fn some_clients_leave_or_close_their_sending_side() {
     let plans = (0..10).map(|seed| AnySubject::plan(&probes(), seed, Profile::Chaos));
     let text: String = plans.map(|plan| plan.to_string()).collect();
     assert!(text.contains(" leave ") && text.contains(" finish "));
+}
+
+#[test]
+fn disks_are_lost_just_after_a_message_in_long_and_in_small_runs() {
+    let simulation = Simulation::<Probe>::new(|id, _| id)
+        .servers(3)
+        .lost_disks(1);
+    let mut kinds_of_runs = BTreeSet::new();
+    for seed in 0..150 {
+        let plan = AnySubject::plan(&simulation, seed, Profile::Crash);
+        let changes = || plan.events.iter().map(|event| &event.change);
+        let losses = changes().filter(|change| matches!(change, Change::Disk(_, DiskFault::Lose)));
+        assert!(losses.clone().count() <= 1, "{plan}");
+        if losses.count() == 0 {
+            continue;
+        }
+        let records = simulation.record(&plan).unwrap().0.records;
+        let is_loss =
+            |record: &&Record| matches!(record.change, Some(Change::Disk(_, DiskFault::Lose)));
+        let loss = records.iter().find(is_loss).unwrap();
+        let is_cue = |record: &Record| {
+            record.kind == "sent" && record.at + Duration::from_micros(1) == loss.at
+        };
+        if records.iter().any(is_cue) {
+            kinds_of_runs.insert(changes().any(|change| *change == Change::Heal));
+        }
+    }
+    assert_eq!(kinds_of_runs.len(), 2);
+}
+
+#[test]
+fn some_links_lose_a_steady_share_of_their_messages() {
+    let simulation = Simulation::<Probe>::new(|id, _| id)
+        .servers(2)
+        .at_most_down(0);
+    let most_hits = |simulation: &Simulation<Probe>| {
+        let plans = (0..30).map(|seed| AnySubject::plan(simulation, seed, Profile::Swarm));
+        // Scattered faults hit at most 128 messages, and hardly ever only one at a time.
+        let hits = |plan: Plan| {
+            plan.to_string()
+                .lines()
+                .filter(|line| line.contains("lose-message") && line.ends_with(" 0"))
+                .count()
+        };
+        plans.map(hits).max().unwrap()
+    };
+    assert_eq!(most_hits(&simulation), 0);
+    assert!(most_hits(&simulation.unreliable_messages()) > 50);
 }
