@@ -2,6 +2,7 @@
 //! progress.
 
 use super::PROGRESS_BOUND;
+use super::old_disks::OldDisks;
 use super::servers::Group;
 use crate::causes::STATE_LOST;
 use crate::slow;
@@ -45,23 +46,6 @@ impl Doubt {
     }
 }
 
-/// Returns whether a fault is a pause, or one of a link or disk besides restoring an old disk
-/// image. Those can defeat rollback detection, which needs a peer to have stored that the server had
-/// a later state.
-fn may_hide_old_disks(change: &Change) -> bool {
-    matches!(change, Change::Disk(_, fault) if *fault != DiskFault::Restore)
-        || matches!(
-            change,
-            Change::Pause(_)
-                | Change::Cut(_)
-                | Change::Clog(_)
-                | Change::Lag(..)
-                | Change::Connects(..)
-                | Change::Reset(_)
-                | Change::HalfOpen(_)
-        )
-}
-
 /// Tracks servers that start and end, lost disks, and changes of the members.
 #[derive(Clone, Debug)]
 pub(crate) struct Availability {
@@ -87,9 +71,7 @@ pub(crate) struct Availability {
     is_ephemeral: bool,
     /// Whether any server has learned a decision.
     decided: bool,
-    /// Whether a fault has occurred that may let an old copy of a disk go unnoticed.
-    hides_old_disks: bool,
-    has_old_disk: bool,
+    old_disks: OldDisks,
     /// The hosts that have lost a disk since the group began.
     lost_disks: BTreeSet<Host>,
     /// Whether at some moment after a decision no memory-only server was left that had a vote, so
@@ -114,8 +96,7 @@ impl Availability {
             damaged: None,
             is_ephemeral: Group::of(plan).is_ephemeral,
             decided: false,
-            hides_old_disks: false,
-            has_old_disk: false,
+            old_disks: OldDisks::default(),
             lost_disks: BTreeSet::new(),
             has_lost_voters: false,
             is_corrupted: false,
@@ -127,7 +108,7 @@ impl Availability {
         self.members.clear();
         self.damaged = None;
         self.decided = false;
-        self.has_old_disk = false;
+        self.old_disks.start_anew();
         self.lost_disks.clear();
         self.has_lost_voters = false;
         // As after one loss, progress takes all servers: a new group waits for them.
@@ -151,10 +132,6 @@ impl Availability {
             self.observe_fault(&fault);
         }
         match *event {
-            // Such an image cannot be told from the disk of a new server.
-            Event::Change {
-                change: Change::Disk(host, DiskFault::Copy),
-            } => self.hides_old_disks |= !self.started.contains_key(host),
             Event::Started { who } => {
                 self.up.insert(who.host, who.number);
                 self.started.insert(who.host, who.number);
@@ -175,18 +152,19 @@ impl Availability {
             } => self.observe_protocol(now, who.host, event),
             _ => {}
         }
+        let has_run = |host| self.started.contains_key(&host);
+        self.old_disks.observe(event, &self.up, has_run);
     }
 
     fn observe_fault(&mut self, fault: &Change) {
-        use DiskFault::{CutFile, Flip, Lose, LoseFile, Restore};
-        self.hides_old_disks |= may_hide_old_disks(fault);
+        use DiskFault::{CutFile, Flip, Lose, LoseFile};
+        self.old_disks.observe_fault(fault);
         self.is_corrupted |= fault.corrupts_link();
         match *fault {
             Change::Disk(host, Lose) => {
                 self.lost_disks.insert(host);
                 self.lose(host);
             }
-            Change::Disk(_, Restore) => self.has_old_disk = true,
             Change::Disk(host, Flip(_) | CutFile(_) | LoseFile(_)) => self.damaged = Some(host),
             _ => {}
         }
@@ -282,7 +260,7 @@ impl Availability {
     pub(crate) fn doubt(&self) -> Option<Doubt> {
         if self.is_corrupted {
             Some(Doubt::Damaged)
-        } else if self.has_old_disk && self.hides_old_disks {
+        } else if self.old_disks.may_be_unnoticed() {
             Some(Doubt::RolledBack)
         } else {
             (self.has_lost_voters || self.lost_disks.len() == self.hosts)

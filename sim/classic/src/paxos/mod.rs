@@ -12,6 +12,7 @@ mod chat;
 mod checker;
 mod explored;
 mod generate;
+mod old_disks;
 mod readers;
 mod servers;
 

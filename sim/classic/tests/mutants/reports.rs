@@ -72,6 +72,8 @@ fn check<M: Chat>(make: impl Fn(chatroom_chat::Config) -> M + Clone, mut failure
     for line in &failure.lines {
         assert_eq!(lines.next(), Some(&*format!("  {line}")));
     }
+    let mut lines = lines
+        .skip_while(|line| line.starts_with("  the plan sets: ") || line.starts_with("note: "));
     let events = failure.plan.events.len();
     let hosts = failure.plan.hosts;
     let size = format!(

@@ -296,7 +296,11 @@ fn disks_are_lost_just_after_a_message_in_long_and_in_small_runs() {
         .servers(3)
         .lost_disks(1);
     let mut kinds_of_runs = BTreeSet::new();
-    for seed in 0..150 {
+    let may_lose = |seed: &u64| {
+        let draft = Subject::plan(&simulation, *seed, Profile::Crash);
+        draft.notes.contains_key("loses-disks")
+    };
+    for seed in (0..600).filter(may_lose) {
         let plan = AnySubject::plan(&simulation, seed, Profile::Crash);
         let changes = || plan.events.iter().map(|event| &event.change);
         let losses = changes().filter(|change| matches!(change, Change::Disk(_, DiskFault::Lose)));
@@ -314,6 +318,9 @@ fn disks_are_lost_just_after_a_message_in_long_and_in_small_runs() {
         if records.iter().any(is_cue) {
             kinds_of_runs.insert(changes().any(|change| *change == Change::Heal));
         }
+        if kinds_of_runs.len() == 2 {
+            break;
+        }
     }
     assert_eq!(kinds_of_runs.len(), 2);
 }
@@ -324,7 +331,7 @@ fn some_links_lose_a_steady_share_of_their_messages() {
         .servers(2)
         .at_most_down(0);
     let most_hits = |simulation: &Simulation<Probe>| {
-        let plans = (0..30).map(|seed| AnySubject::plan(simulation, seed, Profile::Swarm));
+        let plans = (0..100).map(|seed| AnySubject::plan(simulation, seed, Profile::Swarm));
         // Scattered faults hit at most 128 messages, and hardly ever only one at a time.
         let hits = |plan: Plan| {
             plan.to_string()

@@ -40,6 +40,8 @@ pub(super) struct Faults {
     others: Vec<([u32; 2], Range<Instant>)>,
     /// When links carried nothing, in one or both directions.
     cuts: Vec<([u32; 2], Range<Instant>)>,
+    /// When a server believed the grid to be too small for a peer, and so refused its link.
+    refusals: Vec<([u32; 2], Range<Instant>)>,
     jumps: Vec<(Instant, Duration)>,
     /// When each server last finished a write.
     stored: BTreeMap<u32, Instant>,
@@ -70,6 +72,7 @@ impl Faults {
             ],
             others: Vec::new(),
             cuts: Vec::new(),
+            refusals: Vec::new(),
             jumps: Vec::new(),
             stored: BTreeMap::new(),
             drift: 0,
@@ -97,9 +100,25 @@ impl Faults {
                 who,
                 event: DiskEvent::Stored { .. },
             } => _ = self.stored.insert(who.host.0.into(), now),
+            Event::Change {
+                change: Change::Resize(host, size),
+            } => self.resize(now, host.0.into(), (*size).into()),
             Event::Change { change } if !matches!(change, Change::Say(..)) => self.sort_faults(),
             _ => {}
         }
+    }
+
+    fn resize(&mut self, now: Instant, server: u32, size: u32) {
+        for (_, time) in self
+            .refusals
+            .iter_mut()
+            .filter(|(ends, _)| ends[0] == server)
+        {
+            time.end = time.end.min(now);
+        }
+        let outsiders = size..self.outages.len() as u32;
+        self.refusals
+            .extend(outsiders.map(|peer| ([server, peer], now..NEVER)));
     }
 
     fn sort_faults(&mut self) {
@@ -189,7 +208,11 @@ impl Faults {
             overlap(time, during) && ends.iter().all(|id| running.contains(id))
         };
         let mut cuts = self.cuts.iter().filter(concerns_group);
-        let is_faulty = self.others.iter().any(|fault| concerns_group(&fault))
+        let is_faulty = self
+            .others
+            .iter()
+            .chain(&self.refusals)
+            .any(|fault| concerns_group(&fault))
             || cuts.any(|(ends, _)| !self.has_detour(*ends, during));
         is_faulty.then_some(RECENT_FAULT)
     }
