@@ -295,34 +295,32 @@ fn disks_are_lost_just_after_a_message_in_long_and_in_small_runs() {
     let simulation = Simulation::<Probe>::new(|id, _| id)
         .servers(3)
         .lost_disks(1);
-    let mut kinds_of_runs = BTreeSet::new();
-    let may_lose = |seed: &u64| {
-        let draft = Subject::plan(&simulation, *seed, Profile::Crash);
-        draft.notes.contains_key("loses-disks")
-    };
-    for seed in (0..600).filter(may_lose) {
-        let plan = AnySubject::plan(&simulation, seed, Profile::Crash);
-        let changes = || plan.events.iter().map(|event| &event.change);
-        let losses = changes().filter(|change| matches!(change, Change::Disk(_, DiskFault::Lose)));
-        assert!(losses.clone().count() <= 1, "{plan}");
-        if losses.count() == 0 {
-            continue;
-        }
-        let records = simulation.record(&plan).unwrap().0.records;
+    let is_aimed = |draft: Plan| {
+        let records = simulation.record(&draft).unwrap().0.records;
         let is_loss =
             |record: &&Record| matches!(record.change, Some(Change::Disk(_, DiskFault::Lose)));
-        let loss = records.iter().find(is_loss).unwrap();
-        let is_cue = |record: &Record| {
-            record.kind == "sent" && record.at + Duration::from_micros(1) == loss.at
-        };
-        if records.iter().any(is_cue) {
-            kinds_of_runs.insert(changes().any(|change| *change == Change::Heal));
-        }
-        if kinds_of_runs.len() == 2 {
-            break;
-        }
+        let losses: Vec<_> = records.iter().filter(is_loss).collect();
+        assert!(losses.len() <= 1, "seed {}", draft.seed);
+        let mut sends = records.iter().filter(|record| record.kind == "sent");
+        losses
+            .first()
+            .is_some_and(|loss| sends.any(|sent| sent.at + Duration::from_micros(1) == loss.at))
+    };
+    // The clients of a small run connect only during its trial run.
+    let is_small = |draft: &Plan| {
+        let mut early = draft
+            .events
+            .iter()
+            .filter(|event| event.at < draft.phases.heal);
+        early.all(|event| event.change.client().is_none())
+    };
+    for wants_small in [false, true] {
+        let drafts = (0..5_000).map(|seed| Subject::plan(&simulation, seed, Profile::Crash));
+        let mut drafts = drafts.filter(|draft| {
+            draft.notes.contains_key("loses-disks") && is_small(draft) == wants_small
+        });
+        assert!(drafts.any(is_aimed), "small runs: {wants_small}");
     }
-    assert_eq!(kinds_of_runs.len(), 2);
 }
 
 #[test]
