@@ -38,6 +38,8 @@ PLAN = re.compile(r"^```plan\n(chatroom-plan 1\n# (\S+\.plan): .*?)^```$", re.DO
 DRAWINGS = {
     "docs/images/hello-twice.svg": "--broken twice docs/plans/hello-twice.plan --format svg",
 }
+# How often this line appears depends on the machine.
+PROGRESS = re.compile(r"^still shrinking seed .*\n", re.MULTILINE)
 IN_SHELL = "<!-- transcripts: shell -->"
 # The name of a file in the first line of a block.
 NAME = re.compile(r"(?:#|//) ([\w/]+\.\w+)\n")
@@ -63,7 +65,7 @@ DETAILS = re.compile(r" +([\d.]+s|\d+d \d\d:\d\d)(?=  [a-z]+  )|(?<=\"caller\":)
 def run(command):
     """Returns the lines that a command prints."""
     done = subprocess.run(["bash", "-c", command[2:].replace("target/release/chatroom", "chatroom")], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, check=False)
-    return done.stdout.decode().splitlines()
+    return PROGRESS.sub("", done.stdout.decode()).splitlines()
 
 
 def shown(printed, before):
@@ -110,7 +112,7 @@ def run_session(page):
                               env=environment, check=False)
     finally:
         shutil.rmtree(folder)
-    outputs = done.stdout.decode().split(MARK + "\n")
+    outputs = PROGRESS.sub("", done.stdout.decode()).split(MARK + "\n")
     # Only a slow machine shows progress.
     return [[line for line in output.splitlines() if not line.startswith("progress: ")] for output in outputs[:-1]]
 
