@@ -8,6 +8,8 @@ use std::collections::BTreeMap;
 #[derive(Default)]
 struct Stream<'a> {
     splitter: Splitter,
+    /// The offset after the last recorded byte.
+    end: u64,
     /// The parts of the unfinished message, each with the index of its record.
     parts: Vec<(usize, &'a [u8])>,
 }
@@ -29,6 +31,13 @@ pub(crate) fn messages(recorder: &Recorder) -> BTreeMap<usize, Vec<String>> {
         let stream = streams
             .entry((record.link, record.lane, record.kind))
             .or_default();
+        if let Some((start, end)) = record.range {
+            // An excerpt has left out the rest of the unfinished message.
+            if start != stream.end {
+                *stream = Stream::default();
+            }
+            stream.end = end;
+        }
         let mut rest = &bytes[..];
         while let Some(end) = stream.splitter.next_end(rest) {
             let earlier = stream.parts.drain(..).flat_map(|(_, part)| part);

@@ -1,6 +1,6 @@
 //! Faults that destroy synced data. A protocol gets only those that it claims to tolerate.
 
-use super::{Commands, MS, PlanBuilder, WARM_UP};
+use super::{Commands, MS, PlanBuilder, REVIVAL, WARM_UP};
 use crate::names::Host;
 use crate::plan::{Change, CrashMode, DiskFault, LOSES_DISKS_NOTE, ScheduledChange};
 use crate::random::Choice;
@@ -29,10 +29,13 @@ impl<C: Commands> PlanBuilder<'_, C> {
 
     /// Adds the operator's actions for the disks that a trial run has taken.
     pub(super) fn replace_disks(&mut self, added: &[ScheduledChange]) {
-        for event in added {
+        for (index, event) in added.iter().enumerate() {
             if let Change::Disk(host, DiskFault::Lose) = event.change {
-                self.commands
-                    .add_replacement(self, host, event.at.as_micros());
+                let start = added[index..]
+                    .iter()
+                    .find(|later| later.change == Change::Start(host));
+                let back = start.map_or(self.heal + REVIVAL, |start| start.at.as_micros());
+                self.commands.add_replacement(self, host, back);
             }
         }
     }

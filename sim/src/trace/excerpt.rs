@@ -1,7 +1,7 @@
 //! Bounds the recording of a report, since a broken protocol may do any amount of work.
 //!
 //! An excerpt has all of the beginning of a run, and all around the violating events and the end. In
-//! between, it has what the plan does, and the first events and replies of each kind.
+//! between, it has what the plan does, the replies to that, and the first events of each kind.
 
 use super::{Record, Recorder, gist};
 use crate::observer::Event;
@@ -18,18 +18,25 @@ const RADIUS: u64 = 4_000;
 const FOCI: usize = 10;
 /// How many of the other events are kept of each kind, and how many kinds.
 const PER_KIND: usize = 200;
-const KINDS: usize = 200;
+const KINDS: usize = 400;
+/// How much of the replies is kept for each line that clients send, in the units of `BEGINNING`.
+const PER_REQUEST: usize = 32;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Excerpt {
     foci: Vec<u64>,
     size: usize,
     kinds: BTreeMap<(&'static str, String), usize>,
+    reply_room: usize,
 }
 
 impl Excerpt {
     fn has_room_for(&mut self, kind: &'static str, text: &str) -> bool {
-        let key = (kind, gist(text).next().unwrap_or_default().to_owned());
+        let mut key = (kind, gist(text).collect::<Vec<_>>().join(" "));
+        // Texts that vary in their first words must not leave other events without room.
+        if self.kinds.len() >= KINDS / 2 && !self.kinds.contains_key(&key) {
+            key.1 = gist(text).next().unwrap_or_default().to_owned();
+        }
         if self.kinds.len() == KINDS && !self.kinds.contains_key(&key) {
             return false;
         }
@@ -76,6 +83,9 @@ impl Recorder {
             _ => 0,
         };
         let is_covered = self.covers(step, bytes);
+        if let (Some(excerpt), Event::ClientSent { bytes, .. }) = (&mut self.excerpt, event) {
+            excerpt.reply_room += PER_REQUEST * bytes.split(|byte| *byte == b'\n').count();
+        }
         let Some(excerpt) = self.excerpt.as_mut().filter(|_| !is_covered) else {
             return true;
         };
@@ -83,7 +93,10 @@ impl Recorder {
             Event::Emitted { event, .. } => {
                 excerpt.has_room_for(event.kind().0, &event.to_string())
             }
-            Event::ClientReceived { .. } => excerpt.has_room_for("reply", ""),
+            Event::ClientReceived { bytes, .. } => {
+                excerpt.reply_room = excerpt.reply_room.saturating_sub(1 + bytes.len() / UNIT);
+                excerpt.reply_room > 0
+            }
             Event::Opened {
                 who,
                 link,
