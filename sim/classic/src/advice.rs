@@ -17,7 +17,8 @@ pub fn unknown_values(plan: &Plan, notes: &[(&str, &[&str])]) -> Vec<String> {
     let warning = |(key, known): &(&str, &[&str])| {
         let value = plan.notes.get(*key)?;
         (!known.contains(&value.as_str())).then(|| {
-            let (value, known) = (excerpt(value), known.join(" or "));
+            let value = excerpt(value);
+            let known = known.join(" or ");
             format!("the note {key} has the unknown value {value:?}: expected {known}")
         })
     };

@@ -25,7 +25,8 @@ pub(super) fn losses(recorder: &Recorder) -> Vec<Row> {
     let mut groups: Vec<_> = groups.into_iter().collect();
     groups.sort_by_key(|(_, copies)| copies.last().map(|(nth, _)| *nth));
     let row = |((_, fate, text), copies): ((_, _, &String), Vec<(_, &Loss)>)| {
-        let (first, last) = (copies[0].1, copies[copies.len() - 1].1);
+        let first = copies[0].1;
+        let last = copies[copies.len() - 1].1;
         let receivers: BTreeSet<_> = copies.iter().map(|(_, loss)| loss.to).collect();
         let receivers: Vec<_> = receivers.iter().map(Lane::to_string).collect();
         let mut line = format!("to {}, {fate}: {text}", receivers.join(" and "));
@@ -53,7 +54,8 @@ pub(super) fn last_exchange(recorder: &Recorder) -> Vec<Row> {
         .rev()
         .take_while(|record| !record.change.as_ref().is_some_and(is_fault));
     let calm_from = records.len() - calm.count();
-    let reads: Vec<_> = (recorder.messages.iter().flatten())
+    let messages = recorder.messages.iter().flatten();
+    let reads: Vec<_> = messages
         .filter(|(at, _)| records[**at].kind == "received")
         .flat_map(|(at, texts)| texts.iter().map(move |text| (*at, text.as_str())))
         .collect();

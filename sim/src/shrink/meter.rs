@@ -33,12 +33,14 @@ impl Meter {
 
     /// Counts a run of `plan` that has simulated this many events.
     pub(crate) fn count(&self, plan: &Plan, events: u64) {
-        let (runs, events) = (self.runs.get() + 1, self.events.get() + events);
+        let runs = self.runs.get() + 1;
+        let events = self.events.get() + events;
         self.runs.set(runs);
         self.events.set(events);
         if self.last_shown.get().elapsed() >= PROGRESS_INTERVAL {
             self.last_shown.set(Instant::now());
-            let (seed, lines) = (self.seed, plan.events.len());
+            let seed = self.seed;
+            let lines = plan.events.len();
             // The test harness would hold back `eprintln!` until the test has ended.
             let _ = writeln!(
                 stderr(),
