@@ -218,6 +218,7 @@ pub trait Protocol: Sized {
     /// [`Limits::text`] bytes.
     ///
     /// The default is [`Limits::text`], which is 64 KiB unless it is configured.
+    #[must_use]
     fn longest_command(limits: &Limits) -> usize {
         limits.text
     }

@@ -62,10 +62,9 @@ pub(super) fn last_exchange(recorder: &Recorder) -> Vec<Row> {
     let direction = |nth: usize| (records[reads[nth].0].lane, records[reads[nth].0].peer);
 
     let mut same = BTreeMap::<_, Vec<_>>::new();
-    for nth in reads.partition_point(|(at, _)| *at < calm_from)..reads.len() {
-        same.entry((direction(nth), reads[nth].1))
-            .or_default()
-            .push(nth);
+    let before = reads.partition_point(|(at, _)| *at < calm_from);
+    for (nth, (_, text)) in reads.iter().enumerate().skip(before) {
+        same.entry((direction(nth), *text)).or_default().push(nth);
     }
     // The messages of a loop may differ in a counter.
     let mut similar = BTreeMap::<_, Vec<_>>::new();
