@@ -57,6 +57,7 @@ pub struct Failure {
     /// If the runs of the plan differ, where they do.
     pub divergence: Option<String>,
     recording: Recording,
+    offers_quiet_start: bool,
 }
 
 /// The run that the timeline shows, unless the violation did not recur.
@@ -85,7 +86,7 @@ impl Failure {
             return Ok(None);
         };
         let shrunk = shrink_plan(subject, plan, violation.property, budget);
-        let mut failure = Self::unrecorded(shrunk.plan, violation, replay);
+        let mut failure = Self::unrecorded(subject, shrunk.plan, violation, replay);
         failure.seed = plan.seed;
         failure.runs = shrunk.runs;
         failure.is_unfinished = budget.runs > 0 && !shrunk.minimal;
@@ -106,7 +107,12 @@ impl Failure {
         Ok(Some(failure))
     }
 
-    fn unrecorded(plan: Plan, violation: Violation, replay: &str) -> Self {
+    fn unrecorded(
+        subject: &dyn AnySubject,
+        plan: Plan,
+        violation: Violation,
+        replay: &str,
+    ) -> Self {
         Self {
             seed: plan.seed,
             plan,
@@ -118,6 +124,7 @@ impl Failure {
             is_unfinished: false,
             divergence: None,
             recording: Recording(None),
+            offers_quiet_start: subject.offers_quiet_start(),
         }
     }
 
@@ -148,7 +155,7 @@ impl Failure {
         let again = Self::of_seed(subject, seed, profile, budget, replay);
         let again = again.filter(|again| again.violation.property == seen.property);
         again.unwrap_or_else(|| {
-            let mut failure = Self::unrecorded(subject.plan(seed, profile), seen, replay);
+            let mut failure = Self::unrecorded(subject, subject.plan(seed, profile), seen, replay);
             failure.divergence = Some(divergence::find(subject, &failure.plan));
             failure
         })
@@ -273,11 +280,11 @@ impl fmt::Display for Failure {
         if !settings.is_empty() {
             writeln!(f, "  the plan sets: {}", settings.join(", "))?;
         }
-        if has_early_fault(&self.plan) {
+        if self.offers_quiet_start && has_early_fault(&self.plan) {
             writeln!(
                 f,
-                "note: a fault strikes in the first second. If the servers of a `Simulation` may rely \
-                 on a quiet start, set `early_faults(false)`"
+                "note: a fault strikes in the first second. If your servers may rely on a quiet \
+                 start, set `early_faults(false)`"
             )?;
         }
         if let Some(divergence) = &self.divergence {

@@ -68,6 +68,12 @@ pub trait Subject {
         None
     }
 
+    /// Returns whether its user can call `Simulation::early_faults`, so that a report may advise that.
+    #[doc(hidden)]
+    fn offers_quiet_start(&self) -> bool {
+        false
+    }
+
     /// Returns the checker's coverage counters and waivers at the end of a run.
     fn sometimes(checker: Self::Judge) -> Sometimes {
         drop(checker);
@@ -134,6 +140,12 @@ pub trait AnySubject {
         self.record(plan)
     }
 
+    /// See [`Subject::offers_quiet_start`].
+    #[doc(hidden)]
+    fn offers_quiet_start(&self) -> bool {
+        false
+    }
+
     /// See [`Subject::options`].
     fn options(&self) -> String;
 
@@ -181,6 +193,10 @@ impl<S: Subject> AnySubject for S {
         recorder: Recorder,
     ) -> Result<(Recorder, Option<Violation>), PlanError> {
         recording::record(self, plan, recorder)
+    }
+
+    fn offers_quiet_start(&self) -> bool {
+        Subject::offers_quiet_start(self)
     }
 
     fn options(&self) -> String {

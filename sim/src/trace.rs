@@ -291,6 +291,7 @@ impl Recorder {
     /// any order, and do not appear in traces. For a fault, use `plan` as the actor.
     pub fn narrate(&mut self, at: Instant, actor: &str, text: &str) {
         self.narration.push((at, one_line(actor), one_line(text)));
+        self.trim_narration();
     }
 
     /// Returns whether the indices of the records still hold. A user may have removed some.

@@ -28,7 +28,7 @@ def basic(name, password):
 
 
 def without_progress(output):
-    """Removes the lines that `chatroom test` prints only if the machine is slow."""
+    """Removes the lines in which `chatroom test` says how far it has got."""
     return "".join(line for line in output.splitlines(keepends=True) if not line.startswith("progress: "))
 
 

@@ -248,7 +248,15 @@ impl AnySubject for EntityServers {
     }
 
     fn record(&self, plan: &Plan) -> Result<(Recorder, Option<Violation>), PlanError> {
-        let outcome = self.run(plan, Detail::Trace)?;
+        self.record_with(plan, Recorder::default())
+    }
+
+    fn record_with(
+        &self,
+        plan: &Plan,
+        empty: Recorder,
+    ) -> Result<(Recorder, Option<Violation>), PlanError> {
+        let outcome = self.run(plan, Detail::Trace(empty.into()))?;
         Ok((
             outcome.recorder.unwrap_or_default(),
             outcome.verdict.violation,

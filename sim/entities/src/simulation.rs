@@ -38,11 +38,11 @@ use std::collections::{BTreeSet, VecDeque};
 const TICK: u64 = 20 * MS;
 
 /// What a run produces besides its verdict.
-#[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Detail {
     None,
     Hash,
-    Trace,
+    /// A trace, in this empty recorder.
+    Trace(Box<Recorder>),
 }
 
 pub(crate) struct Outcome {
@@ -66,9 +66,14 @@ pub(crate) fn simulate(
         Some(_) if Directive::all(plan).any(|step| step == Directive::Remove) => Feed::Removed,
         Some(_) => Feed::Kept,
     };
+    let is_hashed = matches!(detail, Detail::Hash);
+    let recorder = match detail {
+        Detail::Trace(empty) => Some(*empty),
+        Detail::None | Detail::Hash => None,
+    };
     let mut history = History::default();
     history.feed = feed;
-    history.narration = (detail == Detail::Trace).then(Narration::default);
+    history.narration = recorder.is_some().then(Narration::default);
     history.has_quota = plan.notes.contains_key(QUOTA.name);
     history.retained_bytes = grid.retained_bytes();
     history.rollout = Rollout::new(plan);
@@ -107,14 +112,13 @@ pub(crate) fn simulate(
         supervisors,
         history,
     };
-    let recorder = (detail == Detail::Trace).then(Recorder::default);
     let observer = (recorder, Network::default());
     let flawed = grid.defect.map(|defect| FlawedGrid(grid, defect));
     let mut engine = match &flawed {
         Some(flawed) => Engine::new(flawed, &known, observer),
         None => Engine::new(grid, &known, observer),
     };
-    if detail != Detail::Hash {
+    if !is_hashed {
         engine = engine.without_hash();
     }
     if !tests_servers {

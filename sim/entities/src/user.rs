@@ -106,6 +106,14 @@ pub struct Finding {
     handler_faults: BTreeSet<(Fault, Target)>,
 }
 
+impl Finding {
+    /// Returns the run as it was found.
+    #[must_use]
+    pub const fn unshrunk(&self) -> &Counterexample {
+        &self.found
+    }
+}
+
 impl Counterexample {
     /// Returns whether only the survey of the backup shows it, so that its replay needs the backup.
     #[must_use]

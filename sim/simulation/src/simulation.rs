@@ -491,6 +491,10 @@ impl<P: Protocol + 'static> Subject for Simulation<P> {
         self.options.clone()
     }
 
+    fn offers_quiet_start(&self) -> bool {
+        true
+    }
+
     fn known_notes(&self) -> Option<&[&str]> {
         (!self.reads_plans).then_some(&[])
     }

@@ -49,6 +49,10 @@ impl<S: Subject> Subject for Failing<'_, S> {
         let (world, checker) = self.0.prepare(plan)?;
         Ok((world, (checker, FailsAtTheEnd)))
     }
+
+    fn offers_quiet_start(&self) -> bool {
+        self.0.offers_quiet_start()
+    }
 }
 
 struct FailsAtTheEnd;

@@ -21,6 +21,8 @@ const PER_KIND: usize = 200;
 const KINDS: usize = 400;
 /// How much of the replies is kept for each line that clients send, in the units of `BEGINNING`.
 const PER_REQUEST: usize = 32;
+/// How many narrated lines are kept at least, of the beginning and of the end.
+const NARRATED: usize = 10_000;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Excerpt {
@@ -76,6 +78,14 @@ impl Recorder {
         })
     }
 
+    /// Drops the middle of a long narration.
+    pub(super) fn trim_narration(&mut self) {
+        if self.excerpt.is_some() && self.narration.len() == 3 * NARRATED {
+            self.narration.drain(NARRATED..2 * NARRATED);
+            self.skipped += NARRATED as u64;
+        }
+    }
+
     /// Returns whether an event gets a record.
     pub(super) fn admits<N: MachineEvent>(&mut self, step: u64, event: &Event<'_, N>) -> bool {
         let bytes = match event {
@@ -126,4 +136,34 @@ impl Recorder {
 /// Splits records where events were left out.
 pub(crate) fn stretches(records: &[Record]) -> impl DoubleEndedIterator<Item = &[Record]> {
     records.chunk_by(|one, next| one.step + 1 == next.step)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use chatroom_machine::Instant;
+
+    #[test]
+    fn a_rare_event_has_room_beside_a_frequent_one_with_the_same_first_word() {
+        let mut excerpt = Excerpt::default();
+        let mut admit = |text: &str| excerpt.has_room_for("event", text);
+        let kept = (0..1_000).filter(|slot| admit(&format!("became idle in slot {slot}")));
+        assert_eq!(kept.count(), PER_KIND);
+        assert!(admit("became leader"));
+    }
+
+    #[test]
+    fn a_long_narration_keeps_both_ends_and_counts_the_rest() {
+        let mut recorder = Recorder {
+            excerpt: Some(Excerpt::default()),
+            ..Recorder::default()
+        };
+        for line in 0..100_000 {
+            recorder.narrate(Instant::ZERO, "worker", &line.to_string());
+        }
+        let kept = &recorder.narration;
+        assert!(kept.len() < 3 * NARRATED);
+        assert_eq!(kept.len() as u64 + recorder.skipped, 100_000);
+        assert_eq!([&kept[0].2, &kept[kept.len() - 1].2], ["0", "99999"]);
+    }
 }

@@ -47,6 +47,12 @@ impl Progress {
         step.count = count;
     }
 
+    /// Says what is being done, and shows it at once, so that it survives an interruption.
+    pub(super) fn announce(&self, activity: &str) {
+        self.set(activity, None);
+        self.make_way(|| print_error(format!("progress: {activity}\n").as_bytes()));
+    }
+
     /// Leaves the terminal to a debugger from now on.
     pub(super) fn hide(&self) {
         self.step().is_hidden = true;

@@ -286,8 +286,12 @@ impl Search<'_> {
                     break;
                 }
                 self.show_last_words(capture, finding.is_err());
-                self.progress.set("shrinking a failure", None);
-                let shrunk = finding.and_then(|finding| test.shrink(finding));
+                let shrunk = finding.and_then(|finding| {
+                    let Counterexample { plan, property, .. } = finding.unshrunk();
+                    let activity = format!("shrinking seed {}, which failed {property}", plan.seed);
+                    self.progress.announce(&activity);
+                    test.shrink(finding)
+                });
                 if !matches!(shrunk, Ok(None)) {
                     turns.end();
                     self.workers.stop();

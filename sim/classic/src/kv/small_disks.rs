@@ -64,7 +64,7 @@ pub struct WithSmallDisks<S>(pub S);
 
 impl<S: Fillable> WithSmallDisks<S> {
     /// Returns `None` if the plan is not one of the scenario.
-    fn run(&self, plan: &Plan, detail: Detail) -> Option<Result<Filled, PlanError>> {
+    fn run(&self, plan: &Plan, detail: Detail<'_>) -> Option<Result<Filled, PlanError>> {
         let note = plan.notes.get(NOTE)?;
         let Ok(capacity @ 200_000..=10_000_000) = note.parse() else {
             let text = format!("note {NOTE} {note:?}: expected 200000 to 10000000");
@@ -130,7 +130,7 @@ impl<S: Fillable> AnySubject for WithSmallDisks<S> {
         plan: &Plan,
         empty: Recorder,
     ) -> Result<(Recorder, Option<Violation>), PlanError> {
-        let Some((judged, recorder)) = self.run(plan, Detail::Trace).transpose()? else {
+        let Some((judged, recorder)) = self.run(plan, Detail::Trace(&empty)).transpose()? else {
             return self.0.record_with(plan, empty);
         };
         Ok((recorder.unwrap_or_default(), judged.verdict.violation))
@@ -157,23 +157,27 @@ pub struct Scenario<'a> {
     /// Its plan, whose seed chooses the requests and faults.
     pub plan: &'a Plan,
     capacity: u64,
-    detail: Detail,
+    detail: Detail<'a>,
 }
 
 /// What a run produces besides its verdict.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Detail {
+#[derive(Clone, Copy, Debug)]
+enum Detail<'a> {
     None,
     Hash,
-    Trace,
+    /// A trace, in a copy of this empty recorder.
+    Trace(&'a Recorder),
 }
 
 impl Scenario<'_> {
     /// Runs the scenario with clients that speak `dialect`.
     pub fn run<W: World>(self, world: &W, dialect: &dyn Dialect) -> Filled {
-        let recorder = (self.detail == Detail::Trace).then(Recorder::default);
+        let recorder = match self.detail {
+            Detail::Trace(empty) => Some(empty.clone()),
+            Detail::None | Detail::Hash => None,
+        };
         let mut engine = Engine::new(world, self.plan, (recorder, Inbox::default()));
-        if self.detail != Detail::Hash {
+        if !matches!(self.detail, Detail::Hash) {
             engine = engine.without_hash();
         }
         let choice = Choice::seed(self.plan.seed).on(NOTE);
