@@ -5,6 +5,7 @@ Only ./process knows which build a server needs.
 import os
 import subprocess
 
+from chatroom_lab import journal
 from chatroom_lab.master_constants import HERE
 
 MYPY = False
@@ -28,25 +29,30 @@ def is_on_demand():     # type: () -> bool
         return False
 
 
-def prepare(lab, rebuild=False):    # type: (str, bool) -> bool
+def prepare(lab, mode):     # type: (str, str) -> bool
     """Builds what the servers of a lab need. Returns False if that failed, which ./process has then reported."""
-    environment = dict(os.environ, **{VARIABLE: "current" if rebuild else "missing"})
+    environment = dict(os.environ, **{VARIABLE: mode})
     if lab != "chat":
         environment["CHATROOM_PROTOCOL"] = lab
     server = ["boxes.json", "127.0.0.1:5000", "10000"] if lab == "ovid" else ["0", "1", "10000"]
     return subprocess.call(["/bin/sh", PROCESS] + server, env=environment, close_fds=True) == 0
 
 
+def prepare_script(lab):    # type: (str) -> bool
+    """Builds what the master needs. Under the grader, that has already decided whether to rebuild."""
+    return prepare(lab, "missing" if journal.VARIABLE in os.environ else "edited")
+
+
 def prepare_cases(options):     # type: (Namespace) -> bool
     """Builds what the grader needs. Returns False if that failed."""
     runs_ours = bool(options.reference or not options.submission)
-    rebuild = runs_ours and not options.no_build
+    mode = "current" if runs_ours and not options.no_build else "missing"
     if options.browser:
-        return prepare(WHOLE, rebuild)
+        return prepare(WHOLE, mode)
     if not runs_ours:
         return True
     # Each build can do all that a smaller one can, and ./process prefers it, so one build serves every case.
-    return prepare(max(labs_of_cases(options), key=lambda lab: (lab == WHOLE, lab != "chat")), rebuild)
+    return prepare(max(labs_of_cases(options), key=lambda lab: (lab == WHOLE, lab != "chat")), mode)
 
 
 def labs_of_cases(options):     # type: (Namespace) -> list[str]

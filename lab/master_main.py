@@ -46,10 +46,10 @@ def typed_lines(master):
 def ensure_built(lab):
     """Builds what a lab needs if it is missing. Returns False if that failed."""
     build = os.path.join(HERE, "build")
+    if builds.is_on_demand():
+        return builds.prepare_script(lab.name)
     if os.path.exists(BINARY) or os.environ.get("LAB_BINARY") or not os.path.exists(build):
         return True
-    if builds.is_on_demand():
-        return builds.prepare(lab.name)
     only_server = lab.name != "ovid"
     if only_server and os.path.exists(SERVER_ONLY):
         return True

@@ -90,6 +90,31 @@ class Builds(Bench):
         self.master(b"", CHATROOM_ORDER="total")
         self.assertEqual(self.built(), ["chat", "lab"])
 
+    def edit(self, profile):    # type: (str) -> None
+        self.write("Cargo.toml", "")
+        os.utime(self.path("target", profile, "chatroom"), (0, 0))
+
+    def test_the_master_rebuilds_an_edited_server_or_says_that_it_is_old(self):     # type: () -> None
+        for lab, profile, built, lines in (("chat", "chat", ["chat"], 0), ("paxos", "lab", ["lab"], 0),
+                                           ("ovid", "release", [], 1)):
+            self.master(b"", ["--lab", lab])
+            self.built()
+            self.edit(profile)
+            self.assertEqual(self.grade("--no-build"), (0, []))
+            said = self.master(b"", ["--lab", lab])[2]
+            self.assertEqual((self.built(), said.count(b"chatroom is older than Cargo.toml")), (built, lines))
+            if built:
+                self.assertEqual((self.master(b"", ["--lab", lab])[2], self.built()), (b"", []))
+
+    def test_without_cargo_the_master_runs_an_old_server_and_says_so(self):     # type: () -> None
+        self.master(b"")
+        os.remove(self.path("bin/cargo"))
+        self.assertEqual(self.master(SCRIPT, PATH="/usr/bin:/bin"), (0, b"alive 0\n", b""))
+        self.edit("chat")
+        if not any(os.path.exists(folder + "/cargo") for folder in ("/usr/bin", "/bin")):
+            said = b"process: target/chat/chatroom is older than Cargo.toml: ./build --chat brings it up to date\n"
+            self.assertEqual(self.master(SCRIPT, PATH="/usr/bin:/bin"), (0, b"alive 0\n", said))
+
     def test_the_grader_keeps_the_program_that_it_tests_up_to_date(self):   # type: () -> None
         for option, profile in (("--chat", "chat"), ("--lab", "lab"), ("--quiet", "release")):
             self.write("source", "#!/bin/sh\n", 0o755)
