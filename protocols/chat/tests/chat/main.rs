@@ -13,6 +13,8 @@ mod links;
 mod members;
 mod model;
 mod order;
+mod random_grid;
+mod reordered;
 mod resume;
 mod runs;
 mod slots;

@@ -1,234 +1,127 @@
-//! Message ordering on a small network: under any interleaving, chunking and crash points,
+//! Message order on a small network: under any interleaving of bursts, reads, writes and crashes,
 //! properties 1 to 5, 8 and 9 of the contract hold; 6 and 11 hold once the faults stop.
-//!
-//! An *incarnation* is one run of a server's process.
 
-use chatroom_chat::{ChatServer, Config};
-use chatroom_test_drivers::Net;
-use proptest::prelude::*;
-use std::collections::{BTreeMap, BTreeSet};
+use crate::random_grid::{AnyChat, Grid, Step, Text, Verdict, assert_holds, ensure};
+use std::collections::BTreeMap;
 
-#[derive(Clone, Copy, Debug)]
-enum Step {
-    Connect(usize),
-    Accept(usize, usize),
-    Write(usize, usize, usize),
-    Read(usize, usize, usize),
-    Advance(u64),
-    Broadcast(usize),
-    Kill(usize, usize),
-    Start(usize),
-    Round,
+#[test]
+fn any_interleaving_keeps_the_ordering_properties() {
+    assert_holds(keeps_order);
 }
 
-fn steps() -> impl Strategy<Value = Vec<Step>> {
-    let host = 0..5usize;
-    let which = 0..8usize;
-    let most = prop_oneof![1..6usize, Just(1 << 20)];
-    prop::collection::vec(
-        prop_oneof![
-            3 => host.clone().prop_map(Step::Connect),
-            3 => (host.clone(), 0..2usize).prop_map(|(h, d)| Step::Accept(h, d)),
-            10 => (host.clone(), which.clone(), most.clone()).prop_map(|(h, w, m)| Step::Write(h, w, m)),
-            10 => (host.clone(), which, most).prop_map(|(h, w, m)| Step::Read(h, w, m)),
-            2 => (1..2000u64).prop_map(Step::Advance),
-            6 => host.clone().prop_map(Step::Broadcast),
-            1 => (host.clone(), 0..9usize).prop_map(|(h, s)| Step::Kill(h, s)),
-            2 => host.prop_map(Step::Start),
-            1 => Just(Step::Round),
-        ],
-        20..220,
-    )
+pub(crate) fn keeps_order<P: AnyChat>(grid: &mut Grid<P>, steps: &[Step]) -> Verdict {
+    let mut history = History::default();
+    history.check(grid)?;
+    for step in steps {
+        grid.apply(*step);
+        history.check(grid)?;
+    }
+    grid.heal();
+    history.check(grid)?;
+    (0..grid.size()).try_for_each(|server| reaches_all(grid, server))?;
+    history.check(grid)
 }
 
-/// The sender, incarnation and number of a broadcast.
-type Text = (usize, u32, u32);
-
-fn parse(log: &[u8]) -> Vec<Text> {
-    let text = std::str::from_utf8(log).expect("UTF-8");
-    let parts = text.split(',').filter(|t| !t.is_empty());
-    parts
-        .map(|entry| {
-            let mut numbers = entry.split('.').map(|n| n.parse::<u32>().expect("whole"));
-            let mut next = || numbers.next().expect("whole");
-            (next() as usize, next(), next())
+/// Checks that a server of a healed grid lists all others, and that they get its next broadcast.
+fn reaches_all<P: AnyChat>(grid: &mut Grid<P>, server: usize) -> Verdict {
+    let alive = grid.ask(server, "alive");
+    ensure(alive.split(',').count() == grid.size(), || {
+        format!("11: server {server} replies {alive:?}")
+    })?;
+    let broadcast = grid.next_broadcast(server);
+    let text = grid.last_sent[server];
+    let ends_with_text = |reply: String| reply.ends_with(&format!("{text}\n"));
+    let own = grid.ask(server, &format!("{broadcast}\nget"));
+    ensure(ends_with_text(own), || {
+        format!("5: server {server} replies without its own {text}")
+    })?;
+    (0..grid.size()).try_for_each(|other| {
+        ensure(ends_with_text(grid.ask(other, "get")), || {
+            format!("6: {text} has not reached server {other}")
         })
-        .collect()
+    })
 }
 
-struct RandomGrid {
-    net: Net<ChatServer>,
-    size: usize,
-    incarnations: Vec<u32>,
-    sent: Vec<u32>,
-    clients: Vec<Option<usize>>,
-    broadcasts: BTreeSet<Text>,
-    /// The step in which each broadcast first appeared in its sender's log.
+/// What has been checked of one incarnation's log.
+#[derive(Default)]
+struct SeenLog {
+    /// The number of the check at which the incarnation first ran.
+    since: usize,
+    bytes: Vec<u8>,
+    /// The last text of each sender.
+    last: BTreeMap<usize, Text>,
+}
+
+#[derive(Default)]
+struct History {
+    checks: usize,
+    /// By server and incarnation.
+    logs: BTreeMap<(usize, u32), SeenLog>,
+    /// The check at which each text first was in its sender's log.
     accepted: BTreeMap<Text, usize>,
-    started: Vec<usize>,
-    /// The longest log seen of each incarnation.
-    longest_log: BTreeMap<(usize, u32), Vec<u8>>,
-    step: usize,
 }
 
-impl RandomGrid {
-    fn new(size: usize) -> Self {
-        Self {
-            net: Net::new(size, None),
-            size,
-            incarnations: vec![0; size],
-            sent: vec![0; size],
-            clients: vec![None; size],
-            broadcasts: BTreeSet::new(),
-            accepted: BTreeMap::new(),
-            started: vec![0; size],
-            longest_log: BTreeMap::new(),
-            step: 0,
+impl History {
+    /// Checks what the logs have gained since the last call.
+    fn check<P: AnyChat>(&mut self, grid: &Grid<P>) -> Verdict {
+        self.checks += 1;
+        let mut gains = Vec::new();
+        for server in 0..grid.size() {
+            let texts = self.new_texts(grid, server)?;
+            gains.extend(texts.into_iter().map(|text| (grid.last_sent[server], text)));
         }
+        // A sender's own log is the reference for the others.
+        gains.sort_by_key(|(own, text)| own.sender != text.sender);
+        let mut gains = gains.into_iter();
+        gains.try_for_each(|(own, text)| self.check_text(own, text))
     }
 
-    fn start(&mut self, at: usize) {
-        if self.net.server(at).is_some() {
-            return;
-        }
-        self.incarnations[at] += 1;
-        self.sent[at] = 0;
-        self.started[at] = self.step;
-        let mut config = Config::new(at as u32, self.size as u32);
-        config.seed = u64::from(self.incarnations[at]);
-        self.net.start(at, ChatServer::new(config).expect("valid"));
-        self.clients[at] = Some(self.net.client(at));
+    fn new_texts<P: AnyChat>(
+        &mut self,
+        grid: &Grid<P>,
+        server: usize,
+    ) -> Result<Vec<Text>, String> {
+        let Some(chat) = grid.chat(server) else {
+            return Ok(Vec::new());
+        };
+        let key = (server, grid.last_sent[server].incarnation);
+        let seen = self.logs.entry(key).or_insert_with(|| SeenLog {
+            since: self.checks,
+            ..SeenLog::default()
+        });
+        let before = std::mem::replace(&mut seen.bytes, chat.log());
+        let gain = seen.bytes.strip_prefix(&before[..]);
+        let gain = gain.ok_or_else(|| format!("9: server {server} has rewritten its log"))?;
+        let parse = |entry| {
+            Text::parse(entry).ok_or_else(|| format!("1: server {server} has invented {entry:?}"))
+        };
+        let gain = String::from_utf8_lossy(gain);
+        let entries = gain.split(',').filter(|entry| !entry.is_empty());
+        entries.map(parse).collect()
     }
 
-    fn broadcast(&mut self, at: usize) {
-        if let (Some(client), true) = (self.clients[at], self.net.server(at).is_some()) {
-            self.sent[at] += 1;
-            let text = (at, self.incarnations[at], self.sent[at]);
-            self.broadcasts.insert(text);
-            let line = format!("broadcast {}.{}.{}\nget", text.0, text.1, text.2);
-            self.net.send(client, &line);
+    /// Checks the next text in the log of the server whose client has last sent `own`.
+    fn check_text(&mut self, own: Text, text: Text) -> Verdict {
+        let server = own.sender;
+        let seen = self.logs.entry((server, own.incarnation)).or_default();
+        let last = seen.last.insert(text.sender, text);
+        let is_own = (text.sender, text.incarnation) == (server, own.incarnation);
+        if is_own && text <= own {
+            self.accepted.insert(text, self.checks);
         }
-    }
-
-    fn apply(&mut self, step: Step) {
-        self.step += 1;
-        let host = |h: usize| h % self.size;
-        match step {
-            Step::Connect(h) => self.net.connect(host(h)),
-            Step::Accept(h, listener) => self.net.accept(host(h), listener),
-            Step::Write(h, which, most) => self.net.write(host(h), which, most),
-            Step::Read(h, which, most) => self.net.read(host(h), which, most),
-            Step::Advance(us) => {
-                let to = self.net.now + crate::harness::us(us);
-                while self.net.time_out(to) {}
-                self.net.now = to;
+        let fault = match (self.accepted.get(&text), last) {
+            (None, _) => "1: nobody has broadcast it",
+            (Some(when), _) if *when < seen.since => "8: it is older than this incarnation",
+            (_, Some(last)) if text.incarnation < last.incarnation => "4: it is of an older sender",
+            (_, Some(last)) if text <= last => "2: it is a duplicate, or late",
+            (_, Some(last)) if text.incarnation == last.incarnation && text != last.next() => {
+                "3: it skips a text"
             }
-            Step::Broadcast(h) => self.broadcast(host(h)),
-            Step::Kill(h, share) => self.net.kill(host(h), share),
-            Step::Start(h) => self.start(host(h)),
-            Step::Round => while self.net.step() {},
-        }
-        self.check();
-    }
-
-    fn check(&mut self) {
-        for at in 0..self.size {
-            let own = self.net.server(at).map(|m| parse(&m.protocol().log()));
-            for text in own.unwrap_or_default().into_iter().filter(|t| t.0 == at) {
-                self.accepted.entry(text).or_insert(self.step);
-            }
-        }
-        for at in 0..self.size {
-            let Some(machine) = self.net.server(at) else {
-                continue;
-            };
-            let log = machine.protocol().log();
-            let longest_log = self
-                .longest_log
-                .entry((at, self.incarnations[at]))
-                .or_default();
-            assert!(log.starts_with(longest_log), "9: a log only grows");
-            if log.len() == longest_log.len() {
-                continue;
-            }
-            *longest_log = log.clone();
-            let entries = parse(&log);
-            let distinct: BTreeSet<&Text> = entries.iter().collect();
-            assert_eq!(distinct.len(), entries.len(), "2: no duplication");
-            let mut last: BTreeMap<usize, (u32, u32)> = BTreeMap::new();
-            for &(sender, incarnation, number) in &entries {
-                let text = (sender, incarnation, number);
-                assert!(self.broadcasts.contains(&text), "1: no creation");
-                let when = *self
-                    .accepted
-                    .get(&text)
-                    .expect("the sender's own log has it");
-                assert!(when >= self.started[at], "8: nothing from before");
-                if let Some(&(l, n)) = last.get(&sender) {
-                    assert!(incarnation >= l, "4: incarnations in order");
-                    if incarnation == l {
-                        assert_eq!(number, n + 1, "3: FIFO without a gap");
-                    }
-                } else if sender == at {
-                    assert_eq!(
-                        (incarnation, number),
-                        (self.incarnations[at], 1),
-                        "5: own ones from the first"
-                    );
-                }
-                last.insert(sender, (incarnation, number));
-            }
-        }
-    }
-
-    /// Ends the faults: every server runs, and the grid is complete again within a second.
-    fn heal(&mut self) {
-        for at in 0..self.size {
-            self.start(at);
-        }
-        self.net.run(1000);
-        let all: Vec<u32> = (0..self.size as u32).collect();
-        for at in 0..self.size {
-            assert_eq!(self.net.server(at).expect("it runs").alive(), all, "11");
-            if let Some(client) = self.clients[at] {
-                self.net.take_replies(client);
-            }
-            self.broadcast(at);
-        }
-        self.net.run(2);
-        self.check();
-        for at in 0..self.size {
-            let log = self.net.server(at).expect("it runs").protocol().log();
-            let entries = parse(&log);
-            for sender in 0..self.size {
-                let text = (sender, self.incarnations[sender], self.sent[sender]);
-                assert!(entries.contains(&text), "6: {text:?} reached {at}");
-            }
-            let client = self.clients[at].expect("it has one");
-            let received = self.net.take_replies(client);
-            let own = format!("{at}.{}.{}", self.incarnations[at], self.sent[at]);
-            let reply = received.strip_prefix("messages ").expect("a reply");
-            let entries = reply.strip_suffix('\n').expect("one whole reply");
-            assert!(
-                entries.split(',').any(|e| e == own),
-                "5: own before the reply"
-            );
-        }
-    }
-}
-
-proptest! {
-    #![proptest_config(ProptestConfig { cases: 150, ..ProptestConfig::default() })]
-    #[test]
-    fn any_interleaving_keeps_the_ordering_properties(size in 2..6usize, steps in steps()) {
-        let mut grid = RandomGrid::new(size);
-        for at in 0..size {
-            grid.start(at);
-        }
-        grid.net.run(3);
-        for step in steps {
-            grid.apply(step);
-        }
-        grid.heal();
+            (_, None) if is_own && text.number != 1 => "5: it skips a text of the server's own",
+            _ => return Ok(()),
+        };
+        Err(format!(
+            "{text} at server {server} violates property {fault}"
+        ))
     }
 }
