@@ -5,10 +5,11 @@
 //! its announcement. A master may also connect seconds after the announcement, so the announcement
 //! is repeated for new clients that stay silent.
 
-use crate::{CommitEvent, Cx, Options};
+use crate::{CommitEvent, Cx, ErrorCode, OUTCOME_UNKNOWN, Options};
 use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::String;
+use alloc::vec::Vec;
 use chatroom_machine::{Conn, Duration, Instant};
 
 /// How long a new coordinator delays its announcement after its predecessor's death. Also how long
@@ -31,6 +32,9 @@ pub(crate) struct Announcer {
     /// Newly connected clients, each with the time at which it gets the announcement if it is still
     /// silent.
     new_clients: VecDeque<(Instant, Conn)>,
+    /// The clients whose requests the previous coordinator has not answered, once for each request.
+    /// The announcement takes the place of those answers.
+    pub(crate) orphans: Vec<Conn>,
 }
 
 impl Announcer {
@@ -42,6 +46,7 @@ impl Announcer {
             quiet_until: Instant::ZERO,
             due: None,
             new_clients: VecDeque::new(),
+            orphans: Vec::new(),
         }
     }
 
@@ -61,6 +66,13 @@ impl Announcer {
         self.send_due(cx, true);
     }
 
+    /// Answers the orphans with an error, since this server will not announce itself.
+    pub(crate) fn refuse_orphans(&mut self, cx: &mut Cx<'_>) {
+        for client in self.orphans.drain(..) {
+            cx.refuse_with(client, ErrorCode::Uncertain, OUTCOME_UNKNOWN);
+        }
+    }
+
     /// Returns whether an announcement to all clients is scheduled and not sent yet.
     pub(crate) const fn is_pending(&self) -> bool {
         self.due.is_some()
@@ -71,6 +83,7 @@ impl Announcer {
         let now = cx.now();
         if self.due.take_if(|at| *at <= now).is_some() && leads {
             self.new_clients.clear();
+            self.orphans.clear();
             cx.announce(self.announcement.as_bytes());
         }
         while let Some((_, client)) = self

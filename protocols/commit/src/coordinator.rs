@@ -331,12 +331,17 @@ impl<R: Rules> Commit<R> {
                 others = others.iter().filter(|server| !has(server)).collect();
                 let txn = pending.round.txn;
                 let refused = pending.round.refused();
+                let partly = if pending.round.has_bookmark() {
+                    None
+                } else {
+                    self.armed.pre_commit(txn.seq)
+                };
                 let message = if was_voted {
                     Message::PreCommitVoted(rank, txn, refused)
                 } else {
                     Message::PreCommit(rank, pending)
                 };
-                (message, self.armed.pre_commit(txn.seq))
+                (message, partly)
             }
             (
                 Step::Decide,
@@ -345,7 +350,7 @@ impl<R: Rules> Commit<R> {
                     ..
                 },
             ) => {
-                let partly = if decision.commits() {
+                let partly = if decision.commits() && !decision.has_bookmark() {
                     self.armed.commit(decision.txn.seq)
                 } else {
                     None
@@ -500,7 +505,9 @@ impl<R: Rules> Commit<R> {
     /// Finishes a round once every live participant has acknowledged the decision, and answers the
     /// clients.
     fn decided_everywhere(&mut self, cx: &mut Cx<'_>) {
-        if let Some(last) = &self.ledger.report.last {
+        if let Some(last) = &self.ledger.report.last
+            && !last.has_bookmark()
+        {
             self.armed.coordinated(last.txn.seq);
         }
         let Some(work) = self.work.take_if(|work| work.kind == Kind::Round) else {

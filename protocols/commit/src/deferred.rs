@@ -1,6 +1,7 @@
 //! Actions deferred until the log is durable, so that no message or `get` reveals state that a
 //! crash could undo.
 
+use crate::merge::is_bookmark;
 use crate::message::{Message, Mode};
 use crate::playlist::Playlist;
 use crate::round::{PendingRound, Report, Round};
@@ -117,13 +118,15 @@ impl<R: Rules> Commit<R> {
             Deferred::Apply(round) => {
                 for decision in round.decisions() {
                     self.ledger.playlist.apply(&decision);
-                    cx.emit(CommitEvent::Decided { decision });
+                    if !is_bookmark(decision.op.song()) {
+                        cx.emit(CommitEvent::Decided { decision });
+                    }
                 }
                 self.compact(cx);
             }
             Deferred::Replace(last, playlist) => {
                 self.ledger.playlist = playlist;
-                let last = last.and_then(|round| round.decisions().last());
+                let last = last.and_then(|round| round.song_decisions().last());
                 cx.emit(CommitEvent::Copied { last });
             }
             Deferred::FinishLocalStep(rank, step) => self.finish_local_step(cx, rank, step),

@@ -152,7 +152,7 @@ use crate::copy::Incoming;
 use crate::deferred::Deferred;
 use crate::journal::SNAPSHOT;
 use crate::ledger::Ledger;
-use crate::merge::{MERGES_SINCE, Merge};
+use crate::merge::{MERGES_SINCE, Merge, SEALS_SINCE, is_bookmark};
 use crate::message::Status;
 use crate::participant::EarlyInstall;
 use crate::words::to_line;
@@ -334,8 +334,10 @@ pub struct Commit<R = Sound> {
     forwards: u64,
     /// A playlist that is being received.
     incoming: Option<Incoming>,
-    /// Whether groups merge. They do not in the replay of an earlier release.
+    /// Whether groups merge, and whether with seals and bookmarks. The replay of an earlier release
+    /// does without what that lacked.
     merges: bool,
+    seals: bool,
     merge: Option<Merge>,
     /// The warning of the last merge that replaced some URLs.
     replaced: Option<Arc<str>>,
@@ -393,7 +395,8 @@ impl<R: Rules> Commit<R> {
 
     /// Returns all songs with their URLs, ordered by song.
     pub fn songs(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.ledger.playlist.iter()
+        let entries = self.ledger.playlist.iter();
+        entries.filter(|(song, _)| !is_bookmark(song))
     }
 
     /// Returns the coordinator, as far as this server knows it.
@@ -432,7 +435,7 @@ impl<R: Rules> Commit<R> {
 
 impl<R: Rules> Protocol for Commit<R> {
     const WORD: &'static str = "commit";
-    const VERSION: u32 = MERGES_SINCE;
+    const VERSION: u32 = SEALS_SINCE;
     /// A stalled server must behave as if it had crashed, because the other members commit without
     /// a server that they suspect.
     const FAIL_STOP: bool = true;
@@ -452,6 +455,7 @@ impl<R: Rules> Protocol for Commit<R> {
     fn version_in(release: &str) -> u32 {
         match release {
             "0.1.0" | "0.1.1" | "0.1.2" | "0.1.3" | "0.1.4" => 0,
+            "0.1.5" => MERGES_SINCE,
             _ => Self::VERSION,
         }
     }
@@ -484,6 +488,7 @@ impl<R: Rules> Protocol for Commit<R> {
             forwards: 0,
             incoming: None,
             merges: false,
+            seals: false,
             merge: None,
             replaced: None,
             held_state_req: None,
@@ -539,12 +544,15 @@ impl<R: Rules> Protocol for Commit<R> {
     fn start(&mut self, cx: &mut Cx<'_>) {
         // The previous run may have crashed between storing a decision and emitting its event.
         if let Some(last) = &self.ledger.report.last {
-            for decision in last.decisions() {
+            for decision in last.song_decisions() {
                 cx.emit(CommitEvent::Decided { decision });
             }
         }
         self.merges =
             cx.own_version() >= MERGES_SINCE && !self.has_injected_bug(Defect::MergeSkipped);
+        self.seals = self.merges
+            && cx.own_version() >= SEALS_SINCE
+            && !self.has_injected_bug(Defect::MergeRepeated);
         // No vote has announced the round of a merge.
         let pending = self.ledger.report.pending.clone();
         if let Some(pending) = pending.filter(|pending| pending.participants.is_empty()) {

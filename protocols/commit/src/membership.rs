@@ -60,6 +60,7 @@ impl<R: Rules> Commit<R> {
             Message::Begun(rank) => self.handle_answer(cx, from, rank, &[Step::Begin]),
             Message::Propose(number, op) => self.handle_propose(cx, from, number, op),
             Message::Outcome(number, commit) => self.handle_outcome(cx, number, commit),
+            Message::Seal(rank) => self.handle_seal(cx, from, rank),
             Message::Merged(group, latest) => {
                 self.handle_merged(cx, group, latest);
                 self.pump(cx);
@@ -273,12 +274,12 @@ impl<R: Rules> Commit<R> {
             self.members.remove(peer);
             if was_coordinator {
                 let forwarded = take(&mut self.forwarded);
+                self.announcer.orphans.extend(forwarded.into_values());
                 self.elect_next(cx);
-                // The new coordinator's clients get `coordinator ID` instead of an error.
                 if !self.is_coordinator() {
-                    for client in forwarded.into_values() {
-                        cx.refuse_with(client, ErrorCode::Uncertain, OUTCOME_UNKNOWN);
-                    }
+                    self.announcer.refuse_orphans(cx);
+                } else if cx.is_older_than([0, 1, 6]) {
+                    self.announcer.orphans.clear();
                 }
                 return;
             }
@@ -424,6 +425,7 @@ impl<R: Rules> Commit<R> {
         self.members = Servers::default();
         self.installing = None;
         self.requeue_round();
+        self.announcer.refuse_orphans(cx);
         cx.emit(CommitEvent::Left);
         self.when_durable(cx, Deferred::SendStatus(None));
         match self.early_install.take() {
@@ -440,6 +442,7 @@ impl<R: Rules> Commit<R> {
         if self.mode == Mode::Member {
             cx.emit(CommitEvent::Left);
         }
+        self.announcer.refuse_orphans(cx);
         self.failed = true;
         self.mode = Mode::Out;
         self.members = Servers::default();

@@ -6,19 +6,27 @@
 //!
 //! 1. It waits for the servers that [may have failed last](crate::up_sets) in that group. Any other
 //!    server may still have songs that the group has deleted.
-//! 2. It fetches the latest of their playlists, including a round that has been pre-committed.
-//! 3. It commits the songs that its own playlist lacks. These rounds have no participants, so nobody
-//!    can vote NO. A song that both playlists have keeps the URL of the continuing group.
-//! 4. All servers record that the group is merged up to its highest rank. From then on, a server of
+//! 2. It *seals* the group: the group's last coordinator adds this server to its stored UP set. The
+//!    group then does not resume without this server, and so cannot change songs that were copied.
+//! 3. It fetches the latest of their playlists, including a round that has been pre-committed.
+//! 4. It commits the songs that its own playlist lacks. These rounds have no participants, so nobody
+//!    can vote NO. A song that both playlists have keeps the URL of the continuing group. Each round
+//!    also commits a *bookmark*, so that no song is merged again after a crash.
+//! 5. All servers record that the group is merged up to its highest rank. From then on, a server of
 //!    that group is admitted like any other that is behind.
+//!
+//! A bookmark is an entry of the playlist that no client can name, since it begins with a tab. It is
+//! therefore as durable as the round's songs, and every copy of the playlist has it, also one that
+//! an earlier release has made. Its URL is the last song that was merged, or [`ALL_SONGS`].
 
+use crate::deferred::Deferred;
 use crate::message::{Message, Mode, Status};
 use crate::playlist::{self, Playlist};
 use crate::round::{Report, Round};
 use crate::rules::{Defect, Rules};
 use crate::transaction::{Op, Rank};
 use crate::words::OP_OVERHEAD;
-use crate::{Commit, Cx, PLAYLIST_MAX, ROUND_MAX, Warning};
+use crate::{Commit, Cx, PLAYLIST_MAX, ROUND_MAX, WORD_MAX, Warning};
 use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::String;
@@ -26,6 +34,21 @@ use alloc::vec::Vec;
 
 /// The first version of the messages in which groups merge. Before it, one playlist replaced the other.
 pub(crate) const MERGES_SINCE: u32 = 1;
+/// The first version with seals and bookmarks.
+pub(crate) const SEALS_SINCE: u32 = 2;
+/// The URL of a finished merge's bookmark.
+const ALL_SONGS: &str = "\tall";
+/// More bytes than a bookmark takes in a round or in the playlist.
+const BOOKMARK_MAX: usize = WORD_MAX + 128;
+
+/// Returns the name of the bookmark for merging `group` as of its rank `latest`.
+fn bookmark(group: Rank, latest: Rank) -> String {
+    format!("\t{group}@{latest}")
+}
+
+pub(crate) fn is_bookmark(song: &str) -> bool {
+    song.starts_with('\t')
+}
 
 /// A merge that this server has begun as the coordinator.
 #[derive(Clone, Debug, Hash)]
@@ -35,7 +58,7 @@ pub(crate) struct Merge {
     group: Rank,
     /// The highest rank of that group.
     latest: Rank,
-    /// The server whose playlist is awaited.
+    /// The server whose playlist is awaited, or its seal.
     donor: Option<u32>,
     /// The songs that are left, each with its URL.
     songs: VecDeque<(String, String)>,
@@ -85,14 +108,12 @@ impl<R: Rules> Commit<R> {
 
     /// Requests the playlist of another group. Returns whether an election has to come first.
     fn begin_merge(&mut self, cx: &mut Cx<'_>, rank: Rank) -> bool {
-        let outsiders = self.statuses.iter();
-        let outsiders = outsiders.filter(|(id, _)| !self.members.contains(**id));
-        let unmerged = outsiders.filter(|(_, status)| self.is_unmerged(status));
-        let mut groups = unmerged.filter_map(|(_, status)| status.grid);
-        let Some((group, (latest, donor))) =
-            groups.find_map(|group| Some((group, self.final_log(group)?)))
-        else {
+        let Some((group, (latest, donor))) = self.next_group(cx) else {
             return false;
+        };
+        let (donor, request) = match self.unsealed_coordinator(cx, group, latest) {
+            Some(coordinator) => (coordinator, Message::Seal(rank)),
+            None => (donor, Message::Pull(rank)),
         };
         if self.outrank(cx, self.statuses[&donor].rank.filter(|known| *known > rank)) {
             return true;
@@ -104,8 +125,55 @@ impl<R: Rules> Commit<R> {
             donor: Some(donor),
             songs: VecDeque::new(),
         });
-        self.send(cx, donor, &Message::Pull(rank));
+        self.send(cx, donor, &request);
         false
+    }
+
+    /// Returns a group that can be merged now, with its highest rank and the server to pull from.
+    fn next_group(&mut self, cx: &mut Cx<'_>) -> Option<(Rank, (Rank, u32))> {
+        loop {
+            let outsiders = self.statuses.iter();
+            let outsiders = outsiders.filter(|(id, _)| !self.members.contains(**id));
+            let mut unmerged = outsiders
+                .map(|(_, status)| status)
+                .filter(|status| self.is_unmerged(status));
+            if !self.seals {
+                return unmerged
+                    .find_map(|status| Some((status.grid?, self.final_log(status.grid?)?)));
+            }
+            // A later group may have merged an earlier one, and then changed its songs.
+            let group = unmerged.max_by_key(|status| status.up_as_of)?.grid?;
+            let (latest, _) = self.missing_of(group)?;
+            if self.ledger.playlist.get(&bookmark(group, latest)) != Some(ALL_SONGS) {
+                return Some((group, self.final_log(group)?));
+            }
+            self.handle_merged(cx, group, latest);
+        }
+    }
+
+    /// Returns the last coordinator of a group, if it could still resume without this server.
+    fn unsealed_coordinator(&self, cx: &Cx<'_>, group: Rank, latest: Rank) -> Option<u32> {
+        let coordinator = latest.coordinator(self.servers);
+        let status = self.statuses.get(&coordinator)?;
+        let can_resume = (status.grid, status.up_as_of) == (Some(group), Some(latest))
+            && !status.up.contains(self.id);
+        (can_resume && self.seals && cx.version_of(coordinator) >= SEALS_SINCE)
+            .then_some(coordinator)
+    }
+
+    /// Seals this server's group for `merger`. The status in reply makes that begin again.
+    pub(crate) fn handle_seal(&mut self, cx: &mut Cx<'_>, merger: u32, rank: Rank) {
+        if !self.accepts_coordinator(cx, merger, rank) {
+            return;
+        }
+        if let Some(latest) = self.ledger.up_as_of
+            && latest.coordinator(self.servers) == self.id
+            && self.mode != Mode::Member
+        {
+            let up = self.ledger.up.iter().chain([merger]).collect();
+            self.ledger.store_up(cx, latest, up);
+        }
+        self.when_durable(cx, Deferred::SendStatus(None));
     }
 
     /// Returns the highest rank of another group and the server with its latest playlist, once the
@@ -119,7 +187,11 @@ impl<R: Rules> Commit<R> {
             return None;
         }
         let progress = |report: &Report| (report.position(), report.committable().is_some());
-        let (donor, _) = logs.max_by_key(|(_, status)| progress(&status.report))?;
+        // A server that failed earlier may have pre-committed a round that the others have aborted.
+        let last = self.last_up_set(group)?;
+        let is_last = |server: u32| self.seals && last.contains(server);
+        let (donor, _) =
+            logs.max_by_key(|(id, status)| (is_last(**id), progress(&status.report)))?;
         Some((latest, *donor))
     }
 
@@ -152,7 +224,11 @@ impl<R: Rules> Commit<R> {
             }
             merge.donor = None;
             let own = &self.ledger.playlist;
-            let differs = |(song, url): &(&str, &str)| own.get(song).is_some_and(|own| own != *url);
+            let merged_up_to = own.get(&bookmark(merge.group, merge.latest));
+            let is_left = |song: &str| !self.seals || merged_up_to < Some(song);
+            let differs = |&(song, url): &(&str, &str)| {
+                is_left(song) && !is_bookmark(song) && own.get(song).is_some_and(|own| own != url)
+            };
             let replaced = playlist.iter().filter(differs);
             let replaced: Vec<_> = replaced
                 .map(|(song, url)| format!("{song} {url}"))
@@ -164,7 +240,8 @@ impl<R: Rules> Commit<R> {
                 );
                 self.replaced = Some(text.into());
             }
-            merge.songs = playlist.into_songs().collect();
+            let songs = playlist.into_songs();
+            merge.songs = songs.filter(|(song, _)| is_left(song)).collect();
             self.pump(cx);
         }
     }
@@ -175,10 +252,12 @@ impl<R: Rules> Commit<R> {
         let Some(merge) = &mut self.merge else {
             return ops;
         };
-        let mut bytes = 0;
-        let mut reserved = 0;
+        let mut bytes = if self.seals { BOOKMARK_MAX } else { 0 };
+        let mut reserved = bytes;
+        let mut last = String::new();
         while let Some((song, url)) = merge.songs.front().cloned() {
             if self.ledger.playlist.get(&song).is_none() {
+                let song = song.clone();
                 let op = Op::Add { song, url };
                 bytes += op.len() + OP_OVERHEAD;
                 if bytes > ROUND_MAX || !self.ledger.playlist.has_room(&op, reserved) {
@@ -188,6 +267,16 @@ impl<R: Rules> Commit<R> {
                 ops.push(op);
             }
             merge.songs.pop_front();
+            last = song;
+        }
+        if self.seals && !ops.is_empty() {
+            let song = bookmark(merge.group, merge.latest);
+            let url = if merge.songs.is_empty() {
+                ALL_SONGS.into()
+            } else {
+                last
+            };
+            ops.push(Op::Add { song, url });
         }
         ops
     }

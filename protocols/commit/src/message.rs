@@ -103,6 +103,8 @@ pub(crate) enum Message {
     Propose(u64, Op),
     /// Whether the forwarded request with this sequence number was committed.
     Outcome(u64, bool),
+    /// The coordinator of another group is about to [merge](crate::merge) the receiver's.
+    Seal(Rank),
     /// The group with the first rank has been merged into another, up to the second rank.
     Merged(Rank, Rank),
 }
@@ -160,6 +162,7 @@ impl fmt::Display for Message {
             Self::Begun(rank) => write!(f, "begun {rank}"),
             Self::Propose(number, op) => write!(f, "propose {number} {op}"),
             Self::Outcome(number, commit) => write!(f, "outcome {number} {}", verdict(commit)),
+            Self::Seal(rank) => write!(f, "seal {rank}"),
             Self::Merged(group, latest) => write!(f, "merged {group} {latest}"),
         }
     }
@@ -196,6 +199,7 @@ pub(crate) fn parse(body: &str, servers: u32, is_newer: bool) -> Option<Message>
         "installed" => Message::Installed(w.rank()?),
         "begin" => Message::Begin(w.rank()?),
         "begun" => Message::Begun(w.rank()?),
+        "seal" => Message::Seal(w.rank()?),
         "merged" => Message::Merged(w.rank()?, w.rank()?),
         "propose" => Message::Propose(w.number()?, w.op()?),
         "outcome" => {

@@ -1,6 +1,7 @@
 //! Rounds: transactions that three-phase commit votes on and decides together, and the state of a
 //! server's rounds.
 
+use crate::merge::is_bookmark;
 use crate::servers::Servers;
 use crate::transaction::{Decision, Op, Pending, Txn};
 use alloc::sync::Arc;
@@ -59,6 +60,19 @@ impl Round {
             })
     }
 
+    /// Returns the decisions that events report, which leaves out the bookmarks of a merge.
+    pub(crate) fn song_decisions(&self) -> impl Iterator<Item = Decision> {
+        let all = self.decisions();
+        all.filter(|decision| !is_bookmark(decision.op.song()))
+    }
+
+    /// Returns whether the round is part of a merge that keeps bookmarks. Armed crashes leave such a
+    /// round alone: a script means them for its own transactions, and expects the survivors to go on.
+    pub(crate) fn has_bookmark(&self) -> bool {
+        let last = self.ops.last();
+        last.is_some_and(|(op, _)| is_bookmark(op.song()))
+    }
+
     fn write_ops(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let marked = self.commits();
         self.ops.iter().try_for_each(|(op, yes)| {
@@ -92,7 +106,10 @@ pub struct PendingRound {
 impl PendingRound {
     /// Returns each transaction that may be committed.
     pub(crate) fn transactions(&self) -> impl Iterator<Item = Pending> {
-        let open = self.round.decisions().filter(|decision| decision.commit);
+        let open = self
+            .round
+            .song_decisions()
+            .filter(|decision| decision.commit);
         open.map(|Decision { txn, op, .. }| Pending {
             txn,
             op,

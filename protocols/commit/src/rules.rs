@@ -56,6 +56,8 @@ chatroom_core::defects! {
     MergeSkipped "merge-skipped",
     /// A group's playlist is merged before its last server to fail is back.
     StaleMerged "stale-merged",
+    /// A merge that a crash has interrupted begins afresh, although both playlists may have changed.
+    MergeRepeated "merge-repeated",
 }
 
 impl Defect {

@@ -3,7 +3,8 @@
 //!
 //! An `up` record names a group, a rank and a set of servers. *The UP set of a rank* is the set
 //! that the rank's coordinator stored last. It begins with the members and any joining servers,
-//! and loses only servers that have failed. Recovery rests on three rules:
+//! and loses only servers that have failed. It gains a server only once the group is down, to
+//! [seal](crate::merge) it. Recovery rests on three rules:
 //!
 //! 1. **Only a rank's coordinator composes its UP set.** Other servers store the rank after the
 //!    coordinator has, and with a superset. Their records show whom to ask, and decide nothing.
@@ -53,6 +54,12 @@ impl<R: Rules> Commit<R> {
         let (rank, up) = self.latest_up_sets(&self.logs()).remove(&group)?;
         let last = up.iter().chain([rank.coordinator(self.servers)]);
         Some((rank, self.away(last)))
+    }
+
+    /// Returns the UP set of a group's highest stored rank.
+    pub(crate) fn last_up_set(&self, group: Rank) -> Option<&Servers> {
+        let (_, up) = self.latest_up_sets(&self.logs()).remove(&group)?;
+        Some(up)
     }
 
     /// Returns those servers for this server's own group, if there are any.

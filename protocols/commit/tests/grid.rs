@@ -44,6 +44,7 @@ impl SteppedGrid {
         let mut config = Config::new(at as u32, self.servers() as u32);
         config.observe = true;
         config.seed = self.starts[at];
+        config.incarnation = self.starts[at];
         config.protocol = self.options.clone();
         let server = CommitServer::new(config).expect("within bounds");
         self.net.start(at, server);

@@ -3,6 +3,7 @@
 use crate::grid::SteppedGrid;
 use crate::rules::assert_playlists;
 use chatroom_commit::{Options, PLAYLIST_MAX, Vote, WORD_MAX};
+use chatroom_machine::Duration;
 
 const ORDERS: u64 = 10;
 
@@ -113,6 +114,55 @@ fn grids_that_recover_together_are_merged() {
         grid.run(2000);
         assert_playlists(&grid, &[("both", "old"), MERGED[1], MERGED[2], MERGED[3]]);
         assert_eq!(warnings(&grid), "");
+    }
+}
+
+/// Server 0 has `count` songs, and server 1 has `own`. They meet, and `victim` dies after so many
+/// steps. Returns `None` if they are over by then.
+fn interrupted_merge(count: usize, victim: usize, steps: usize) -> Option<SteppedGrid> {
+    let mut grid = SteppedGrid::new(2);
+    let url = "u".repeat(WORD_MAX);
+    start(&mut grid, 0);
+    (0..count).for_each(|song| commit(&mut grid, 0, &[&format!("add s{song} {url}")]));
+    kill(&mut grid, 0);
+    start(&mut grid, 1);
+    commit(&mut grid, 1, &["add own u"]);
+    grid.start(0);
+    let end = grid.now + Duration::from_millis(200);
+    let is_busy = (0..steps).all(|_| grid.step() || grid.time_out(end));
+    kill(&mut grid, victim);
+    is_busy.then_some(grid)
+}
+
+#[test]
+fn no_crash_in_a_merge_undoes_a_later_change() {
+    // The larger playlist takes two rounds.
+    for (count, victim) in [(2, 0), (2, 1), (20, 0), (20, 1)] {
+        for mut grid in (0..).map_while(|steps| interrupted_merge(count, victim, steps)) {
+            let survivor = 1 - victim;
+            let has_song = grid
+                .server(survivor)
+                .unwrap()
+                .protocol()
+                .url("s0")
+                .is_some();
+            let client = grid.client(survivor);
+            if has_song {
+                grid.send(client, "delete s0\nadd s1 edited");
+            }
+            grid.run(1000);
+            start(&mut grid, victim);
+            grid.run(1000);
+            assert_eq!(
+                grid.take_replies(client).matches("ack commit").count(),
+                2 * usize::from(has_song)
+            );
+            for at in 0..2 {
+                let server = grid.server(at).unwrap().protocol();
+                assert_eq!(server.songs().count(), count + usize::from(!has_song));
+                assert_eq!(server.url("s1") == Some("edited"), has_song);
+            }
+        }
     }
 }
 

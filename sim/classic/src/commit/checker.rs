@@ -48,7 +48,7 @@ pub const ACKNOWLEDGED: &str = "acknowledged";
 pub const ANSWERED: &str = "answered";
 
 /// Property: a grid takes over only those songs of another that the other has not deleted or
-/// replaced.
+/// replaced, and a merge undoes no change that either commits afterwards.
 const MERGE: &str = "merge";
 
 /// The name of the coverage counter for split brain: servers that knew of no others formed a second
@@ -446,12 +446,17 @@ impl Judge {
         Violation::unless(*playlist == expected, DURABILITY, [step], || {
             format!("at the end server {host} has {playlist:?}, but {expected:?} was committed")
         })?;
-        for (song, origin, added) in self.grids.lost_songs(playlist) {
-            // A merge waits for the servers of that grid, and they may wait for any other.
+        if let Some((change, steps)) = self.grids.undone_change(playlist) {
+            let url = &playlist[change.song()];
+            Violation::unless(false, MERGE, steps, || {
+                format!("a merge has undone `{change}`: at the end server {host} has the URL {url}")
+            })?;
+        }
+        for (song, added) in self.grids.lost_songs(playlist) {
+            // A merge waits for the servers of a grid with the song, and they may wait for any other.
+            let mut grids = (0..self.hosts).map(|other| self.grid_at(Host(other)));
             let is_pending = !are_all_up
-                && (0..self.hosts)
-                    .map(Host)
-                    .any(|other| origin != grid && self.grid_at(other) == origin);
+                && grids.any(|other| other != grid && self.grids.may_have(other, &song));
             Violation::unless(is_pending, DURABILITY, [added, step], || {
                 format!("at the end server {host} lacks {song}, which another grid has committed")
             })?;

@@ -11,6 +11,8 @@ use chatroom_sim::random::Choice;
 
 /// The number of the client, on each host, that connects after all faults have ended.
 pub(super) const LAST: u8 = 2;
+/// The number of the client that changes the songs of an interrupted merge.
+const CHANGER: u8 = 3;
 /// The time from the end of all faults to the request of client [`LAST`], in microseconds. By then
 /// all restarted servers have rejoined.
 const LAST_REQUEST: u64 = 2_500 * MS;
@@ -88,14 +90,22 @@ fn add_newcomer(builder: &mut PlanBuilder<'_, Clients>, choice: Choice) {
     let newcomer = Host(builder.plan.hosts - 1);
     let begin = WARM_UP + choice.on("begin").between(200 * MS, 800 * MS);
     let alone = (begin + 800 * MS).min(builder.heal - 1);
+    let interrupts = choice.on("interrupts").chance(500);
+    // Other crashes would mostly keep the two grids from forming, or from meeting.
+    let calm_until = if interrupts { builder.heal } else { alone };
     builder.plan.events.retain(|event| {
-        let Change::Start(host) = event.change else {
-            return true;
-        };
         let at = event.at.as_micros();
-        at >= alone || at < WARM_UP && host != newcomer
+        match &event.change {
+            _ if at >= calm_until => true,
+            Change::Start(host) => at < WARM_UP && *host != newcomer,
+            Change::Say(_, lines) => {
+                !interrupts || !String::from_utf8_lossy(lines).contains("crash")
+            }
+            change => !interrupts || change.client().is_some(),
+        }
     });
     builder.push(begin, Change::Start(newcomer));
+    let mut last_to_fail = None;
     for host in (0..builder.plan.hosts).map(Host) {
         let choice = choice.at(host.0.into());
         let mut busy_at = begin;
@@ -104,6 +114,7 @@ fn add_newcomer(builder: &mut PlanBuilder<'_, Clients>, choice: Choice) {
             builder.push(death, Change::Kill(host, CrashMode::Fin));
             let back = choice.on("back").between(alone, builder.heal);
             builder.push(back, Change::Start(host));
+            last_to_fail = last_to_fail.max(Some((death, host, back)));
             busy_at = death - choice.on("before").below(400 * MS);
         }
         // Both grids add and delete the same few songs.
@@ -111,6 +122,43 @@ fn add_newcomer(builder: &mut PlanBuilder<'_, Clients>, choice: Choice) {
         let lines = (0..4).map(|index| line(choice.on("line").at(index), url(index), false));
         builder.say(host, 0, busy_at + 1, lines.collect::<String>().into_bytes());
     }
+    if let Some((_, host, back)) = last_to_fail.filter(|_| interrupts) {
+        interrupt_merge(builder, [newcomer, host], back, choice.on("merge"));
+    }
+}
+
+/// Crashes one of two servers soon after they meet at `met`. The other then changes every song.
+fn interrupt_merge(
+    builder: &mut PlanBuilder<'_, Clients>,
+    pair: [Host; 2],
+    met: u64,
+    choice: Choice,
+) {
+    let last = builder.heal - 1;
+    let [mut victim, mut survivor] = pair;
+    if choice.on("armed").chance(400) {
+        builder.say(victim, 0, met - 1, b"crashPartialCommit\n".to_vec());
+    } else {
+        if choice.on("swapped").chance(300) {
+            std::mem::swap(&mut victim, &mut survivor);
+        }
+        // A merge takes about ten messages in a row.
+        let flight = builder.plan.net.latency + builder.plan.net.jitter;
+        let death = met + choice.on("death").below(12 * flight.as_micros() + MS);
+        builder.push(death.min(last), Change::Kill(victim, CrashMode::Fin));
+    }
+    let change = |song| match choice.on("change").at(song).below(3) {
+        0 => format!("add s{song} u{}\n", 2000 + u64::from(pair[1].0)),
+        _ => format!("delete s{song}\n"),
+    };
+    let at = last.min(met + 250 * MS);
+    builder.open(survivor, CHANGER, at);
+    builder.say(
+        survivor,
+        CHANGER,
+        at + 1,
+        (0..6).map(change).collect::<String>().into_bytes(),
+    );
 }
 
 /// Arms a coordinator's crash at every server, so that the successors crash too while they finish one

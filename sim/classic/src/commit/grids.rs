@@ -97,10 +97,46 @@ impl Grids {
         })
     }
 
+    /// Returns a client's change that has replaced an add, or a copy of it, which `playlist` shows
+    /// nevertheless. It comes with the steps of that add and of itself.
+    pub(super) fn undone_change(&self, playlist: &Playlist) -> Option<(&Op, [u64; 2])> {
+        let is_shown = |each: &&Transaction| match &each.op {
+            Op::Add { song, url } => playlist.get(song) == Some(url),
+            Op::Delete { .. } => false,
+        };
+        // Otherwise the playlist may show another client's equal add.
+        let is_unique = |add: &&Transaction| {
+            let all = self.transactions.values();
+            all.filter(|each| each.op == add.op && !each.is_copy)
+                .count()
+                == 1
+        };
+        let mut adds = self.committed().filter(is_shown).filter(is_unique);
+        adds.find_map(|add| {
+            let change = self.committed().find(|each| {
+                (each.grid, each.op.song()) == (add.grid, add.op.song())
+                    && each.began > add.began
+                    && each.op != add.op
+                    && !each.is_copy
+            })?;
+            Some((&change.op, [add.began, change.began]))
+        })
+    }
+
+    /// Returns whether a grid may have added or copied a song.
+    pub(super) fn may_have(&self, grid: Grid, song: &str) -> bool {
+        let mut all = self.transactions.values();
+        all.any(|each| {
+            each.grid == grid
+                && each.op.song() == song
+                && each.is_add()
+                && each.is_committed != Some(false)
+        })
+    }
+
     /// Returns the songs that `playlist` lacks, although a client's add of each was committed, and no
-    /// grid that had the song has begun to delete it since. Each comes with the grid and the step of
-    /// that add.
-    pub(super) fn lost_songs(&self, playlist: &Playlist) -> Vec<(String, Grid, u64)> {
+    /// grid that had the song has begun to delete it since. Each comes with the step of that add.
+    pub(super) fn lost_songs(&self, playlist: &Playlist) -> Vec<(String, u64)> {
         let possible = |song: &str, is_add: bool| {
             let all = self.transactions.values();
             let changes = all.filter(|each| each.op.song() == song && each.is_add() == is_add);
@@ -121,7 +157,7 @@ impl Grids {
             .committed()
             .filter(|each| each.is_add() && !each.is_copy);
         adds.filter(|add| !playlist.contains_key(add.op.song()) && !is_deleted(add))
-            .map(|add| (add.op.song().into(), add.grid, add.began))
+            .map(|add| (add.op.song().into(), add.began))
             .collect()
     }
 }
