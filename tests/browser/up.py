@@ -125,7 +125,8 @@ class PageTest(unittest.TestCase):
         self.browser.run("document.getElementById('words').value = %s" % json.dumps(text))
         self.browser.click("#speak button")
 
-    def count_logs(self, text):
+    @staticmethod
+    def count_logs(text):
         """Returns a script that counts the logs that show a text."""
         return ("[...document.querySelectorAll('.log')].filter((log) => "
                 "[...log.querySelectorAll('li:not(.missing) .said')].some((said) => said.textContent.includes(%s))).length" % json.dumps(text))
@@ -165,6 +166,33 @@ class Page(PageTest):
         self.screenshot("isolated")
         self.browser.click("#isolate")
         self.wait_suspected(0)
+
+    def test_a_partition_shows_in_the_logs(self):
+        grid = Grid("3")
+        self.addCleanup(grid.end)
+        self.browser.open(grid.address)
+        self.wait("document.body.dataset.ready && !document.getElementById('suggestion').hidden", "it suggests something")
+        self.screenshot("first-visit")
+        for server in range(3):
+            self.choose(server)
+            self.wait_suspected(0)
+        self.say("before")
+        self.wait(self.count_logs("before") + " === 3", "all logs have it")
+        self.browser.click("#isolate")
+        self.wait_suspected(2)
+        self.assertTrue(self.browser.run("return document.getElementById('suggestion').hidden"))
+        for text, server, count in (("alone", 2, 1), ("together", 0, 2)):
+            self.say(text, server)
+            self.wait(self.count_logs(text) + " === %d" % count, "one side has it")
+        cells = self.browser.run("""return [...document.querySelectorAll(".log")].map((log) => [...log.querySelectorAll("li")]
+            .map((cell) => [cell.lastChild.textContent, cell.matches(".missing"), cell.getBoundingClientRect().top]))""")
+        self.assertEqual([[text for text, is_missing, _ in log if is_missing] for log in cells], [["alone"], ["alone"], ["together"]])
+        self.assertEqual(len({(text, top) for log in cells for text, _, top in log}), 3)
+        # Servers give their hints after three links have failed.
+        seconds = "Number(document.getElementById('moment').max) / 1000"
+        self.wait(seconds + " > %f" % (self.browser.run("return " + seconds) + 8), "the cut has lasted")
+        self.screenshot("partition")
+        self.assertNotIn("?", self.browser.run("return document.getElementById('events').textContent"))
 
     def test_one_direction_of_a_link_is_cut_and_slowed(self):
         # The direction from server 2 to server 0.
@@ -459,7 +487,7 @@ class Foreign(unittest.TestCase):
                 browser.until("return " + script, what)
 
             def wait_logs(text, count):
-                wait("[...document.querySelectorAll('.log')].filter((log) => log.textContent.includes('%s')).length === %d" % (text, count), text)
+                wait(PageTest.count_logs(text) + " === %d" % count, text)
 
             def wait_links(suspected):
                 wait("document.querySelectorAll('#links-of i.suspected').length === %d" % suspected, "server 0 suspects %d" % suspected)

@@ -184,6 +184,9 @@ impl Grid {
             "DEBUG" | "TRACE" => {}
             // The picture already shows these events.
             "INFO" if DRAWN_EVENTS.iter().any(|drawn| text.contains(drawn)) => {}
+            // A server asks whether it is misconfigured if links keep failing. This program has
+            // configured it, so the answer is that the visitor has broken those links.
+            "WARN" if text.ends_with('?') => {}
             _ => self.report(Some(id), &level.to_ascii_lowercase(), &text),
         }
     }

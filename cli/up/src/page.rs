@@ -14,9 +14,10 @@ use std::time::{Duration, Instant};
 
 const BODY: &str = include_str!("page/page.html");
 const STYLE: &str = include_str!("page/page.css");
-const SCRIPTS: [&str; 18] = [
+const SCRIPTS: [&str; 19] = [
     include_str!("page/model.js"),
     include_str!("page/stage.js"),
+    include_str!("page/rows.js"),
     include_str!("page/panels.js"),
     include_str!("page/agents.js"),
     include_str!("page/queries.js"),

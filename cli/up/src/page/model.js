@@ -111,21 +111,3 @@ const stateAt = (index) => {
   for (let i = from; i <= index; i++) apply(state, JSON.parse(past.frames[i]));
   return state;
 };
-
-// Marks the differences between some of the logs and the first one that is not empty. An entry is
-// out of order if it follows one that comes later there, and missing if its neighbours are present.
-const compare = (state, servers) => {
-  const measure = state.logs.findIndex((log, id) => log.ids.length && state.servers[id].status !== "down");
-  const order = state.logs[measure]?.ids ?? [];
-  return servers.map((server) => {
-    const own = state.logs[server].ids, entries = [];
-    let latest = -1, next = order.findIndex((id) => own.includes(id));
-    for (const id of own) {
-      const place = order.indexOf(id);
-      for (; next < place; next++) if (!own.includes(order[next])) entries.push({ id: order[next], mark: "missing" });
-      entries.push({ id, mark: place >= 0 && place < latest ? "reordered" : "" });
-      latest = Math.max(latest, place);
-    }
-    return entries;
-  });
-};

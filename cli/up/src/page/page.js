@@ -67,6 +67,7 @@ const handleFrame = (json) => {
     if (!document.hidden) send(now, frame, 1);
   }
   for (const [, server, level, text] of frame.e ?? []) {
+    hasActed ||= level === "done";
     if (level === "reply" || level === "error") handleAnswer(server, text);
   }
   changed = true;
@@ -172,6 +173,7 @@ const draw = (at) => {
     showServers(shown, selected);
     showPanel(shown, selected);
     showEvents(shown);
+    $("suggestion").hidden = hasActed || about.servers < 2 || !may("cut") || !may("say");
     if (!$("composed").hidden) showAgents(shown);
     showClock();
   }

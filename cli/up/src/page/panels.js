@@ -1,7 +1,7 @@
 // The panels beside the picture: the selected server, its links, the events and the logs.
 
 const LAGS = [0, 20, 100, 300, 600, 2000];
-let rows = [], rowsOf = -1, columns = [];
+let hasActed = false, rows = [], rowsOf = -1, columns = [];
 
 const perform = async (line, keepalive = false) => {
   try {
@@ -98,7 +98,7 @@ const badge = (sender, mark = make("i", {}, "")) => {
 // new elements would leave megabytes of garbage each second.
 const entryOf = ({ id, mark }, { sender, text, whole }, isNew, element = make("li", {}, make("i", {}, ""), make("span", { className: "said" }, ""))) => {
   badge(sender, element.firstChild);
-  element.lastChild.firstChild.data = text;
+  element.lastChild.firstChild.data = mark === "unknown" ? "" : text;
   element.className = mark || (isNew ? "new" : "");
   element.title = mark === "reordered" ? `in a different order: ${whole}` : mark === "missing" ? `missing here: ${whole}` : whole;
   return { id, mark, element };
@@ -143,8 +143,8 @@ const showLogs = (state) => {
   // Only visible logs are drawn, which matters for a large grid.
   const width = pane.scrollWidth / columns.length, left = pane.scrollLeft;
   const seen = columns.map((_, id) => id).filter((id) => (id + 1) * width >= left && id * width <= left + pane.clientWidth);
-  compare(state, seen).forEach((entries, index) => {
-    const id = seen[index], column = columns[id], shown = entries.slice(-most);
+  alignLogs(state, seen, most).forEach((shown, index) => {
+    const id = seen[index], column = columns[id];
     const key = shown.map((entry) => entry.id + entry.mark).join();
     column.length.firstChild.data = about.unrecorded.includes(id) ? "not recorded" : state.logs[id].length;
     if (key === column.key) return;
