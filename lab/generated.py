@@ -74,7 +74,9 @@ def write_scripts(kept, options):   # type: (str, Namespace) -> list[str]
     faults = options.faults or possible_faults(options)
     names = [write_script(options.dir, seed, faults, options) for seed in options.seeds]
     for kind in options.faults or ():
-        if not any(has_fault(os.path.join(options.dir, name + ".input"), kind) for name in names):
+        if kind not in LAB_FAULTS[options.lab]:
+            print_text("grading.py: warning: the lab %s has no fault %s, so it is left out" % (options.lab, kind), 2)
+        elif not any(has_fault(os.path.join(options.dir, name + ".input"), kind) for name in names):
             print_text("grading.py: warning: none of these scripts has the fault %s: run more seeds" % kind, 2)
     return names
 

@@ -170,10 +170,9 @@ def arguments(argv):
         parser.error("%s: --seeds runs generated scripts, so it takes no folder of cases" % options.dir)
     if options.faults and not options.seeds:
         parser.error("--faults needs --seeds")
-    for kind in options.faults or ():
-        if kind not in checks.LAB_FAULTS[options.lab]:
-            parser.error("--faults %s: the lab %s has no such fault: expected some of %s"
-                         % (kind, options.lab, ",".join(checks.LAB_FAULTS[options.lab])))
+    if options.faults and not set(options.faults) & set(checks.LAB_FAULTS[options.lab]):
+        parser.error("--faults %s: the lab %s has no such fault: expected some of %s"
+                     % (",".join(options.faults), options.lab, ",".join(checks.LAB_FAULTS[options.lab])))
     if options.resume and not options.submission:
         parser.error("--resume needs --submission")
     if options.fail_fast or not (options.submission or options.seeds):

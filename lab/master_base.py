@@ -12,7 +12,7 @@ import signal
 import socket
 import subprocess
 
-from chatroom_lab import address_book, installed, journal, process_tree, texts, timeline
+from chatroom_lab import address_book, installed, journal, process_tree, queries, texts, timeline
 from chatroom_lab.master_commands import COMMANDS, FAULTS, REQUESTS, number, parse
 from chatroom_lab.master_connection import Connection, kind_of
 from chatroom_lab.master_constants import (BLANKS, CONNECT_AFTER, CRASH_LIMIT, DELIVERY_LIMIT, END_LIMIT, HERE, MARK,
@@ -194,7 +194,7 @@ class Master(object):
                 faults.arm_file_tripwire(self, server, not adds_server and self.running() == [server])
         if self.relays:
             with self.signals:
-                self.relays.note_request()
+                self.relays.note_request(adds_server)
 
     def base_port(self):
         """Returns the link port of server 0."""
@@ -527,8 +527,11 @@ class Master(object):
         return self.options.servers if self.foreign else None
 
     def get(self, command):
+        self.query(command._replace(text=b"get"))
+
+    def query(self, command):
         self.idle(self.delivered_at - now())
-        self.show(self.ask(command.pid, b"get", b"messages"))
+        self.show(self.ask(command.pid, command.text, queries.reply_to(command.text)))
 
     def alive(self, command):
         self.show(self.ask(command.pid, b"alive", b"alive"))
@@ -557,7 +560,7 @@ class Master(object):
                         raise
                     self.aborted = True
                     raise LabError(b"Timeout!", "server %d has not answered `%s` within %g s%s"
-                                   % (pid, request.decode("ascii"), REPLY_LIMIT, self.partial_replies([pid])))
+                                   % (pid, request.split()[0].decode("ascii"), REPLY_LIMIT, self.partial_replies([pid])))
                 if connection.probed and kind_of(line) == b"alive":
                     connection.probed = False
                     continue

@@ -2,6 +2,7 @@
 import collections
 import re
 
+from chatroom_lab import queries
 from chatroom_lab.master_constants import BLANKS
 from chatroom_lab.master_errors import LabError
 
@@ -28,8 +29,7 @@ FAULT_COMMANDS = """\
 
 COMMANDS = """\
   ID start N PORT     start server ID of a grid of N with master port PORT (10000-65535)
-  ID get              print every message that server ID has received
-  ID alive            print the ids of the servers that server ID considers alive
+""" + queries.HELP + """\
   ID broadcast TEXT   send TEXT from server ID to every live server
   ID crash            kill server ID (SIGKILL)
 """ + FAULT_COMMANDS + """\
@@ -71,6 +71,8 @@ def parse(line, least_port=10000):
     verb, text = re.match(br"(\S+)(?:\s(.*))?\Z", rest, re.S).groups()
     if verb in (b"get", b"alive", b"crash", b"pause", b"resume", b"flood") and text is None:
         return Command(verb.decode("ascii"), pid)
+    if queries.reply_to(rest):
+        return Command("query", pid, text=rest)
     if verb in (b"broadcast", b"stranger") and text:
         return Command(verb.decode("ascii"), pid, text=text)
     if verb in (b"kill", b"hold", b"release"):

@@ -165,9 +165,9 @@ class BaseRelays(object):
         if kill:
             kill.close()     # without the lock, since it takes milliseconds
 
-    def note_request(self):     # type: () -> None
+    def note_request(self, adds_server=False):      # type: (bool) -> None
         with self.lock:
-            self.strikes.note_request()
+            self.strikes.note_request(adds_server)
 
     # Traffic
 

@@ -15,6 +15,7 @@ MEMORY = 12     # how many seconds with other messages are kept
 STEADY = 0.8    # the share of the steadiest kind's seconds in which a heartbeat occurs
 LEARNING = 2.5  # how long the master waits at most for a new grid's heartbeats to show
 SENDING = 0.05  # how long a server may take to send what a request causes
+PACED = 20      # so many requests of a count get that time, which would make a long burst too slow
 SAMPLES = 256   # how many kinds are kept for a second, and how many of its latest messages for a server
 
 
@@ -35,8 +36,11 @@ class Countdown(object):
     def __init__(self, left):   # type: (int) -> None
         self.left = left
         self.ignored = None     # type: set[int] | None  # the sizes of heartbeats, once the count has begun
+        self.requests = 0       # how many the count has covered
+        self.greeted_at = 0.0   # when its first message came, if the heartbeats were unknown then
 
     def begin(self, ignored):   # type: (set[int]) -> None
+        self.requests += 1
         if self.ignored is None:
             self.ignored = ignored
             self.changed()
@@ -59,14 +63,16 @@ class Strikes(object):
         self.holds = {}     # type: dict[tuple[int, int], Countdown]  # by (from, to)
         self.idle_at = 0.0
         self.second = -1
-        self.is_learning = False    # holds do not count yet, since the heartbeats are unknown
+        self.is_learning = False    # the heartbeats are unknown, so holds count only the greeting after a start
+        self.has_sent = False       # a message has passed since the last request
         self.idle_kinds = collections.deque(maxlen=MEMORY)      # type: collections.deque[set[bytes]]  # by second
         self.latest = {}    # type: dict[int, collections.deque[tuple[bytes, int]]]  # kinds and sizes, by sender
 
-    def note_request(self):     # type: () -> None
+    def note_request(self, adds_server=False):      # type: (bool) -> None
         self.idle_at = now() + BUSY
+        self.has_sent = False
         for (sender, _), countdown in self.holds.items():
-            if not self.is_learning:
+            if adds_server or not self.is_learning:
                 countdown.begin(self.heartbeats(sender))
         for sender, countdown in self.kills.items():
             countdown.begin(self.heartbeats(sender))
@@ -78,8 +84,14 @@ class Strikes(object):
         samples = [self.latest[sender]] if sender in self.latest else self.latest.values()
         return {size for latest in samples for kind, size in latest if seconds[kind] >= least}
 
-    def is_counting(self):      # type: () -> bool
-        return any(each.left for each in list(self.holds.values()) + list(self.kills.values()))
+    def end_learning(self):     # type: () -> None
+        self.is_learning = False
+        for (sender, _), countdown in self.holds.items():
+            if countdown.ignored is not None:
+                countdown.ignored = self.heartbeats(sender)
+
+    def counts(self):   # type: () -> list[Countdown]
+        return [each for each in list(self.holds.values()) + list(self.kills.values()) if each.left]
 
     def sent_at(self):      # type: () -> float
         """Returns when the servers have sent what the last request has caused."""
@@ -91,16 +103,25 @@ class Strikes(object):
     def note_message(self, pair, message):      # type: (tuple[int, int], bytes) -> None
         size = len(message)
         sender = pair[0]
+        self.has_sent = True
         if sender in self.kills:
             self.kills[sender].count(size)
         if pair in self.holds:
-            hold = self.holds[pair]
-            if hold.left and len(unit_of(message)) not in (hold.ignored or ()):
-                hold.count(size)
+            self.count_for_hold(self.holds[pair], message)
         kind = kind_of(message)
         self.latest.setdefault(sender, collections.deque(maxlen=SAMPLES)).append((kind, size))
         if now() >= self.idle_at:
             self.note_idle(kind, int(now()))
+
+    def count_for_hold(self, hold, message):    # type: (Countdown, bytes) -> None
+        if not hold.left or hold.ignored is None:
+            return
+        if self.is_learning:
+            hold.greeted_at = hold.greeted_at or now()
+            if now() > hold.greeted_at + SENDING:
+                return
+        if len(unit_of(message)) not in hold.ignored:
+            hold.count(len(message))
 
     def note_idle(self, kind, second):      # type: (bytes, int) -> None
         if second != self.second:

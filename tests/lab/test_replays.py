@@ -117,8 +117,14 @@ class ChosenFaults(Bench):
                 lines = [line for seed in range(10) for line in generate(lab, seed, faults=[kind])]
                 is_drawn = any(word.startswith(kind) for line in lines for word in line.split()[:2])
                 self.assertEqual(is_drawn, kind in kinds, (lab, kind))
-        said = self.run_tool("grading.py", ["--lab=commit", "--seeds=1", "--faults=crash,cut"])[2]
-        self.assertIn(b"--faults cut: the lab commit has no such fault: expected some of crash,kill", said)
+        said = self.run_tool("grading.py", ["--lab=commit", "--seeds=1", "--faults=pause,cut"])[2]
+        self.assertIn(b"the lab commit has no such fault: expected some of crash,kill", said)
+
+    def test_a_list_is_accepted_if_some_of_it_applies(self):
+        self.write("process", "#!/bin/sh\n", 0o755)
+        status, _, said = self.run_tool("grading.py", ["--lab=commit", "--seeds=1", "--no-shrink", "--faults=crash,cut"])
+        self.assertEqual(status, 1, said)
+        self.assertIn(b"warning: the lab commit has no fault cut, so it is left out", said)
 
 
 class Commands(unittest.TestCase):

@@ -243,6 +243,24 @@ class Counting(unittest.TestCase):
         counter.note_message((0, 1), b"ping 0\nchat 0 a\n")
         self.assertTrue(counter.is_held((0, 1)))
 
+    def test_a_hold_counts_from_a_start_but_not_the_heartbeats_that_follow(self):
+        self.addCleanup(setattr, strikes, "now", strikes.now)
+        time = [1.0]
+        strikes.now = lambda: time[0]
+        for after in range(1, 5):
+            counter = strikes.Strikes()
+            counter.is_learning = True
+            counter.holds[0, 1] = hold = strikes.Countdown(after)
+            counter.note_request(adds_server=True)
+            time[0] += 3
+            counter.note_message((0, 1), b"hello 0\n")
+            for _ in range(12):
+                time[0] += 0.25
+                counter.note_message((0, 1), b"ping 0\n")
+            counter.end_learning()
+            counter.note_message((0, 1), b"ping 0\n")
+            self.assertEqual(hold.left, after - 1)
+
     def test_a_retry_is_no_heartbeat_and_a_heartbeat_may_grow(self):
         self.addCleanup(setattr, strikes, "now", strikes.now)
         time = [0.0]

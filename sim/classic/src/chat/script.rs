@@ -463,11 +463,10 @@ impl Master<'_> {
         Client { host, number }
     }
 
-    fn request(&mut self, id: u64, request: Request) -> Result<(), Mistake> {
+    fn request(&mut self, id: u64, request: Request<'_>) -> Result<(), Mistake> {
         match request {
             Request::Start { size, port } => self.start(id, size, port),
-            Request::Get => self.ask(id, b"get", b"messages"),
-            Request::Alive => self.ask(id, b"alive", b"alive"),
+            Request::Query(line, reply) => self.ask(id, line, reply.as_bytes()),
             Request::Broadcast(texts) => texts.iter().try_for_each(|text| self.broadcast(id, text)),
         }
     }
@@ -500,7 +499,7 @@ impl Master<'_> {
     }
 
     fn broadcast(&mut self, id: u64, text: &[u8]) -> Result<(), Mistake> {
-        self.begin_counting();
+        self.begin_counting(false);
         let id = self.find_awake(id)?;
         self.unanswered.insert(id, self.line);
         self.say_counted(id, &[b"broadcast ", text].concat());
@@ -508,7 +507,7 @@ impl Master<'_> {
     }
 
     fn start(&mut self, id: u64, size: u64, port: u64) -> Result<(), Mistake> {
-        self.begin_counting();
+        self.begin_counting(true);
         if size > MAX_SERVERS.into() {
             return Err(Mistake::new(
                 IMPOSSIBLE,

@@ -3,17 +3,23 @@
 use super::{ErrorKind, Mistake};
 use chatroom_machine::Duration;
 
+/// The commands that have a reply. The file is a link to the table that master.py reads.
+const QUERIES: &str = include_str!("queries.txt");
+
 pub(super) enum Command<'a> {
     Exit,
     Sleep(Duration),
-    Request(u64, Request),
+    Request(u64, Request<'a>),
     Fault(u64, Fault<'a>),
 }
 
-pub(super) enum Request {
-    Start { size: u64, port: u64 },
-    Get,
-    Alive,
+pub(super) enum Request<'a> {
+    Start {
+        size: u64,
+        port: u64,
+    },
+    /// A line, and the first word of its reply.
+    Query(&'a [u8], &'static str),
     Broadcast(Vec<Vec<u8>>),
 }
 
@@ -92,6 +98,9 @@ pub(super) fn parse(line: &[u8], is_checked: bool) -> Result<Command<'_>, Mistak
     let fields: Vec<_> = fields.filter(|field| !field.is_empty()).collect();
     let both = fields.len() == 1;
     let request = |request| Ok(Command::Request(id, request));
+    if let Some(reply) = reply_to(verb, !fields.is_empty()) {
+        return request(Request::Query(rest, reply));
+    }
     let fault = match (verb, &fields[..]) {
         (b"start", &[size, port]) => {
             let size = parse_number(size)
@@ -105,8 +114,6 @@ pub(super) fn parse(line: &[u8], is_checked: bool) -> Result<Command<'_>, Mistak
             let port = known.ok_or_else(|| Mistake::new("Invalid port: ", port, expected))?;
             return request(Request::Start { size, port });
         }
-        (b"get", []) => return request(Request::Get),
-        (b"alive", []) => return request(Request::Alive),
         (b"broadcast", [_, ..]) => return request(Request::Broadcast(vec![text.to_vec()])),
         (b"burst", &[count, size, word]) if is_checked => {
             let texts = burst(number(count)?, number(size)?, word).ok_or_else(invalid)?;
@@ -141,6 +148,17 @@ pub(super) fn parse(line: &[u8], is_checked: bool) -> Result<Command<'_>, Mistak
         _ => return Err(invalid()),
     };
     Ok(Command::Fault(id, fault))
+}
+
+/// Returns the first word of the reply to a command, if it is a query.
+fn reply_to(verb: &[u8], has_arguments: bool) -> Option<&'static str> {
+    let mut rows = QUERIES.lines().filter(|row| !row.starts_with('#'));
+    rows.find_map(|row| {
+        let mut columns = row.split('|').map(str::trim);
+        let (word, arguments) = split_word(columns.next()?.as_bytes());
+        let matches = word == verb && arguments.is_empty() != has_arguments;
+        columns.next().filter(|_| matches)
+    })
 }
 
 /// Returns the texts of a `burst`: its word, numbered and padded as in `lab/checks/chat.py`.

@@ -28,7 +28,7 @@ pub(super) const STRANGER: u8 = FLOOD + 1;
 #[derive(Default)]
 pub(super) struct Faults {
     paused: BTreeSet<u16>,
-    /// Until then, no hold counts messages.
+    /// Until then, only a start begins the count of a hold.
     knows_heartbeats: bool,
     cuts: BTreeSet<(u16, u16)>,
     /// Includes the holds that still wait for their countdown.
@@ -93,12 +93,12 @@ impl Faults {
 
 impl Master<'_> {
     /// Notes a request, from which on messages count.
-    pub(super) fn begin_counting(&mut self) {
+    pub(super) fn begin_counting(&mut self, adds_server: bool) {
         if !self.faults.countdowns.is_empty() {
             self.learn_heartbeats();
         }
         for ((_, to), countdown) in &mut self.faults.countdowns {
-            countdown.has_begun |= to.is_none() || self.faults.knows_heartbeats;
+            countdown.has_begun |= to.is_none() || adds_server || self.faults.knows_heartbeats;
         }
     }
 
