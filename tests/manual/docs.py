@@ -12,11 +12,12 @@ are checked and updated too. --static runs no command, and makes only the checks
 If a page has the line `<!-- transcripts: shell -->`, one shell runs all of its commands, in an empty folder beside
 the checkout. A block whose first line is a comment with a file name is that file. Blocks marked `sh` are not run.
 After `chatroom run ... &`, the shell waits for the line `ready:` in order to compare it, and the log on standard
-error is not compared.
+error is not compared. With `<!-- transcripts: checkout -->`, the folder is a copy of the checkout, and a block marked
+`diff` changes the file that its first line names.
 
 The program is $CHATROOM_TEST_BINARY, or else the newer of the debug and release builds. The examples and the
 workspace's other programs are those that `tests/run.py --gate` builds. --compiling selects by whether a page compiles
-a crate of its own, which takes minutes.
+a crate of its own or a changed checkout, which takes minutes.
 """
 import argparse
 import difflib
@@ -27,6 +28,7 @@ import subprocess
 import sys
 import tempfile
 
+import changes
 import static
 
 ROOT = os.path.normpath(os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", ".."))
@@ -59,7 +61,7 @@ MARK = "-- the output of a command ends --"
 SPEED = re.compile(r"in [\d.]+ ?s\b|[\d.]+ s, \d+ states a second|after (\d+ commands|command \d+)|(?<=token )\d{16}")
 # The times, call ids and repeats in a report of `chatroom test` change with every detail of the servers.
 DETAILS = re.compile(r" +([\d.]+s|\d+d \d\d:\d\d)(?=  [a-z]+  )|(?<=\"caller\":)\"[\w…-]+\""
-                     r"|\(\d+ refused.* repeated\)|(?<=evaluated )\(\d+ times?\)|(?<=old code had )\d+ .*")
+                     r"|\d+ filtered out|\(\d+ refused.* repeated\)|(?<=evaluated )\(\d+ times?\)|(?<=old code had )\d+ .*")
 
 
 def run(command):
@@ -88,12 +90,21 @@ def run_session(page):
     os.symlink(ROOT, os.path.join(folder, "chatroom"))
     work = os.path.join(folder, "work")
     os.mkdir(work)
+    is_copy = changes.IN_CHECKOUT in page
+    if is_copy:
+        changes.copy_checkout(ROOT, work)
     # The same versions as here, which are already compiled.
     shutil.copy(os.path.join(ROOT, "Cargo.lock"), work)
     script = ["trap 'kill $(jobs -p) 2>/dev/null; wait' EXIT", "cd " + work]
+    if is_copy:
+        script.append("unset LAB_BINARY; ./build --chat -q")
     for number, block in enumerate(static.BLOCK.findall(UNRUN.sub("", page))):
         name = NAME.match(block)
-        if name:
+        if name and is_copy and changes.is_diff(block):
+            with open(os.path.join(folder, str(number)), "w", encoding="utf-8") as file:
+                file.write(block)
+            script.append("python3 %s ../%d" % (changes.__file__, number))
+        elif name:
             with open(os.path.join(folder, str(number)), "w", encoding="utf-8") as file:
                 file.write(block.replace("../chatroom", ROOT))
             script.append("mkdir -p %s && cp ../%d %s" % (os.path.dirname(name[1]) or ".", number, name[1]))
@@ -162,12 +173,12 @@ def main():
     for name in options.pages or static.pages():
         with open(name, encoding="utf-8") as file:
             old = file.read()
-        if options.compiling == ("skip" if "# Cargo.toml\n" in old else "only"):
+        if options.compiling == ("skip" if "# Cargo.toml\n" in old or changes.IN_CHECKOUT in old else "only"):
             continue
         for text, plan in PLAN.findall(old):
             with open(plan, "w", encoding="utf-8") as file:
                 file.write(text)
-        outputs = run_session(old) if IN_SHELL in old.splitlines() else []
+        outputs = run_session(old) if {IN_SHELL, changes.IN_CHECKOUT} & set(old.splitlines()) else []
         new = BLOCK.sub(lambda block: "```\n" + update(block[1], options, outputs) + "```", old)
         if new == old:
             continue

@@ -5,6 +5,8 @@ import re
 import subprocess
 from collections.abc import Iterator
 
+import changes
+
 BLOCK = re.compile(r"^```\w*\n(.*?)^```$", re.DOTALL | re.MULTILINE)
 # Inline code that contains a slash or names a source file.
 PATH = re.compile(r"`([\w.-]+/[\w./-]*|[\w-]+\.(?:rs|py))`")
@@ -63,6 +65,16 @@ def races(name: str) -> Iterator[str]:
                     yield f"{name}: `{command}` does not wait for what was started before it"
 
 
+def misfits(name: str) -> Iterator[str]:
+    """Describes each change on a page that no longer fits the checkout."""
+    if changes.IN_CHECKOUT in read(name):
+        for block in filter(changes.is_diff, BLOCK.findall(read(name))):
+            try:
+                changes.changed(block)
+            except (OSError, ValueError) as error:
+                yield f"{name}: {error}"
+
+
 def faults() -> Iterator[str]:
     """Describes everything that is wrong. The current directory must be the repository's root."""
     for name in sources():
@@ -70,5 +82,6 @@ def faults() -> Iterator[str]:
             yield from missing(name, page, anchor)
     for name in pages():
         yield from races(name)
+        yield from misfits(name)
     for path in PATH.findall(prose(ARCHITECTURE)):
         yield from missing(ARCHITECTURE, path, "")

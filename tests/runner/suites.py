@@ -44,7 +44,7 @@ GATE = ["conformance", "network", "runtime-*", "services/*", "store/backup", "en
 COMBINED = ["commands", "hostile", "operations", "services"]
 # The packages that `--core` tests, by their folders. It also runs the chat lab's scripts.
 CORE = ["machine", "core", "protocols/chat", "driver", "driver/storage", "runtime-std", "runtime-smol", "sim",
-        "sim/simulation", "sim/classic", "sim/process"]
+        "sim/simulation", "sim/chat/world", "sim/classic", "sim/process"]
 # The suites that run examples, and the package that has those.
 RUN_EXAMPLES = {
     **dict.fromkeys(["commands/embedding", "commands/examples", "commands/raft", "commands/what_if"], "chatroom"),

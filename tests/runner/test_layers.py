@@ -40,7 +40,10 @@ class Layers(unittest.TestCase):
     def test_the_first_simulation_and_raft_build_no_agents(self):
         command_line = built_for("cli")[0]
         self.assertEqual(built_for("raft")[0], command_line | {"raft"})
-        self.assertEqual(built_for("chat-sim")[0], command_line | CLASSIC | {"chat-sim"})
+        self.assertEqual(built_for("chat-sim")[0], command_line | {"chat", "chat-sim", "chat-world"})
+
+    def test_the_simulation_tests_of_the_chat_build_no_other_protocol(self):
+        self.assertEqual(built_for("chat-world", "normal,build,dev")[0], SIMULATION | {"chat", "chat-world"})
 
     def test_the_classic_worlds_and_their_tests_need_no_agents(self):
         self.assertEqual(built_for("classic-worlds", "normal,build,dev")[0], SIMULATION - {"simulation"} | CLASSIC)
@@ -49,7 +52,8 @@ class Layers(unittest.TestCase):
         chosen = suites.core(suites.find_suites(cargo.test_targets()))
         packages = {suite.target.package.removeprefix("chatroom-") for suite in chosen if suite.target}
         built = set().union(*(built_for(package, "normal,build,dev")[0] for package in packages))
-        self.assertEqual(built, SIMULATION | CLASSIC | {"driver", "process", "runtime-smol", "runtime-std", "test-drivers"})
+        others = {"chat-world", "driver", "process", "runtime-smol", "runtime-std", "test-drivers"}
+        self.assertEqual(built, SIMULATION | CLASSIC | others)
 
     def test_a_part_of_the_tests_has_the_features_of_all(self):
         others = ["--workspace", *(f"--exclude={package}" for package in [*cargo.BENCHMARKS, cargo.FEATURES])]

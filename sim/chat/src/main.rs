@@ -1,6 +1,9 @@
 //! `chatroom sim` for the chat alone, so that a first simulation does not wait for the whole program.
 
-use chatroom_classic_worlds::chat::{ChatServers, server};
+#[path = "../../commands/src/script/mod.rs"]
+mod script;
+
+use chatroom_chat_world::chat::{self, ChatServers, server};
 use chatroom_cli::output::exit_with;
 use chatroom_cli::sim::{Replay, Run, Shrink, Trace};
 use chatroom_cli::sweep::{Merge, SweepSeeds};
@@ -18,6 +21,7 @@ enum Command {
     Sweep(SweepSeeds),
     Merge(Merge),
     Replay(Replay),
+    Script(script::Script),
     Shrink(Shrink),
     Trace(Trace),
 }
@@ -29,6 +33,7 @@ fn main() -> ExitCode {
         Command::Sweep(command) => command.run(&servers, PROGRAM),
         Command::Merge(command) => command.run(),
         Command::Replay(command) => command.run(&servers, PROGRAM),
+        Command::Script(command) => command.run(PROGRAM),
         Command::Shrink(command) => command.run(&servers, PROGRAM),
         Command::Trace(command) => command.run(&servers, PROGRAM),
     };

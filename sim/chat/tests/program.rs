@@ -9,3 +9,13 @@ fn a_seed_passes() {
     assert!(output.status.success(), "{output:?}");
     assert!(output.stdout.starts_with(b"seed 7: no violation"));
 }
+
+#[test]
+fn a_script_passes() {
+    let mut program = Command::new(env!("CARGO_BIN_EXE_chatroom-chat-sim"));
+    let output = program
+        .args(["script", "../../tests/message.input"])
+        .output()
+        .unwrap();
+    assert_eq!(output.stdout, b"1 passed, 0 failed\n", "{output:?}");
+}

@@ -8,8 +8,6 @@ use std::collections::BTreeMap;
 
 /// The note that says where servers keep their state, with its values.
 pub const DURABILITY: (&str, &[&str]) = ("durability", &["disk", "memory"]);
-/// The note that selects the timeouts, with its values.
-pub const TIMES: (&str, &[&str]) = (crate::slow::NOTE, &["lan", "wan"]);
 
 /// Returns a warning for each of `notes` whose value in the plan is not among the given ones.
 #[must_use]

@@ -11,6 +11,8 @@ use chatroom_sim::recovery::Recovery;
 
 /// The key of the plan note that selects the timeouts.
 pub const NOTE: &str = "times";
+/// That key, with its values.
+pub const KNOWN_TIMES: (&str, &[&str]) = (NOTE, &["lan", "wan"]);
 /// The note for wide-area networks.
 const TIMES: (&str, &str) = (NOTE, "wan");
 /// The highest latency of plans without slow links, in microseconds.

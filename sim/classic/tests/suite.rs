@@ -7,7 +7,6 @@
 
 mod altered;
 mod chain;
-mod chat;
 mod chat_checker;
 mod commit;
 mod committed;
@@ -21,7 +20,6 @@ mod kv;
 mod monitors;
 mod mutants;
 mod paxos;
-mod scripts;
 mod services;
 mod teaching;
 mod view;

@@ -37,6 +37,7 @@ use chatroom_sim::explore::{self as explorer, AnyModel};
 use chatroom_sim::plan::{MAX_TEXT, Plan};
 use chatroom_sim::subject::AnySubject;
 use chatroom_sim_entities::EntityServers;
+use chatroom_worlds::chat;
 use chatroom_worlds::chat::broken::Defect;
 use chatroom_worlds::{agents, chain, commit, paxos};
 use clap::{Args, Subcommand, ValueEnum};
@@ -478,7 +479,7 @@ impl Sim {
             Command::Merge(merge) => merge.run(),
             Command::Replay(replay) => replay.run(),
             Command::Shrink(shrink) => shrink.run(),
-            Command::Script(script) => script.run(),
+            Command::Script(script) => script.run("chatroom sim"),
             Command::Trace(trace) => trace.run(),
             Command::CheckDeterminism(with) => with.command.run(&*with.servers.subject()?),
             Command::Explore(explore) => explore.run(),

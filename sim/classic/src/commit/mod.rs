@@ -26,7 +26,7 @@ pub use checker::{
 };
 pub use explored::Explored;
 
-use crate::advice::{TIMES, refused, unknown_values};
+use crate::advice::{refused, unknown_values};
 use crate::monitor::CommitDecoder;
 use crate::slow;
 use chatroom_commit::{Broken, Commit, Options, PaxosCommit};
@@ -168,7 +168,7 @@ impl<P: Replica<Options = Options<Broken>>> Subject for Playlists<P> {
     }
 
     fn advice(plan: &Plan) -> Vec<String> {
-        let mut advice = unknown_values(plan, &[TIMES]);
+        let mut advice = unknown_values(plan, &[slow::KNOWN_TIMES]);
         advice.extend(refused::<P>(plan));
         advice
     }

@@ -1,7 +1,7 @@
 //! The system under test for any service on the replicated log.
 
 use super::generate::{MEMORY, SNAPSHOT_NOTE};
-use crate::advice::{DURABILITY, TIMES, refused, unknown_values};
+use crate::advice::{DURABILITY, refused, unknown_values};
 use crate::monitor::LogDecoder;
 use crate::slow;
 use chatroom_paxos::{
@@ -188,7 +188,7 @@ impl<S: Service> Subject for Servers<S> {
     }
 
     fn advice(plan: &Plan) -> Vec<String> {
-        let mut advice = unknown_values(plan, &[DURABILITY, TIMES]);
+        let mut advice = unknown_values(plan, &[DURABILITY, slow::KNOWN_TIMES]);
         advice.extend(refused::<Paxos<S, Broken>>(plan));
         advice
     }

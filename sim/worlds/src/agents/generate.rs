@@ -21,7 +21,7 @@
 use super::{CHAINS, CHANGES, READS, SHOP, VARIANT};
 use crate::paxos::{LAST, draw_durability};
 use chatroom_agents::{Composition, examples::fill};
-use chatroom_classic_worlds::advice::{DURABILITY, TIMES, unknown_values};
+use chatroom_classic_worlds::advice::{DURABILITY, unknown_values};
 use chatroom_classic_worlds::slow;
 use chatroom_core::MASTERS;
 use chatroom_machine::ListenerId;
@@ -74,7 +74,7 @@ pub(super) fn unknown_notes(plan: &Plan) -> Vec<String> {
     ];
     let is_number = |value: &String| value.parse::<u64>().is_ok();
     notes.retain(|(key, _)| !plan.notes.get(*key).is_some_and(is_number));
-    notes.extend([DURABILITY, TIMES, (READS, &["local"])]);
+    notes.extend([DURABILITY, slow::KNOWN_TIMES, (READS, &["local"])]);
     unknown_values(plan, &notes)
 }
 

@@ -9,10 +9,10 @@ use super::{
     ACCURACY, AFTERMATH, BOUNDS, COMPLETENESS, Chat, CheckResult, Context, DETECTION_LIMIT, Judge,
     RECONNECT_LIMIT, cases, past, violated,
 };
-use crate::causes::RECENT_FAULT;
 use chatroom_chat::{CloseReason, Gauges, HEARTBEAT, Limits};
 use chatroom_machine::{Conn, Duration, Instant};
 use chatroom_sim::names::{Host, Incarnation};
+use chatroom_sim::recovery::RECENT_FAULT;
 use chatroom_sim::waiver::Cause;
 
 /// The size allowed for one reply, not counting the log, in bytes.

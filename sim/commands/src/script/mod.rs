@@ -5,6 +5,8 @@ mod labs;
 mod tests;
 mod verdict;
 
+use crate::chat::script::{Printed, ScriptError};
+use crate::chat::{delivery, script};
 use chatroom_cli::failure::Failure;
 use chatroom_cli::input;
 use chatroom_cli::output::{print, print_error, print_line, shell_path};
@@ -12,8 +14,6 @@ use chatroom_cli::output_format::OutputFormat;
 use chatroom_cli::sim::{range, write_error};
 use chatroom_sim::plan::MAX_TEXT;
 use chatroom_sim::view::Page;
-use chatroom_worlds::chat::script::{Printed, ScriptError};
-use chatroom_worlds::chat::{delivery, script};
 use clap::Args;
 use std::fs;
 use std::io;
@@ -112,7 +112,7 @@ fn print_errors(path: &Path, script: &[u8], printed: &Printed, errors: &[ScriptE
 
 impl Script {
     /// Runs one script under one seed, to save it or draw it.
-    fn draw(&self) -> Result<ExitCode, Failure> {
+    fn draw(&self, program: &str) -> Result<ExitCode, Failure> {
         let one = self.seeds.end - self.seeds.start == 1;
         let [path] = &self.files[..] else {
             let found = format!(
@@ -148,12 +148,12 @@ impl Script {
             if self.format.is_none() {
                 print(&printed.output)?;
             }
-            print_error(format!("replay: chatroom sim replay {}\n", shell_path(output)).as_bytes());
+            print_error(format!("replay: {program} replay {}\n", shell_path(output)).as_bytes());
         }
         if let Some(format) = self.format {
             let seed = self.seeds.start;
             let again = format!(
-                "chatroom sim script --print --seeds {seed}..{} {}",
+                "{program} script --print --seeds {seed}..{} {}",
                 seed + 1,
                 shell_path(path)
             );
@@ -174,9 +174,10 @@ impl Script {
         }
     }
 
-    pub(super) fn run(&self) -> Result<ExitCode, Failure> {
+    /// `program` is how the commands that it suggests begin.
+    pub(super) fn run(&self, program: &str) -> Result<ExitCode, Failure> {
         if self.output.is_some() || self.format.is_some() {
-            return self.draw();
+            return self.draw(program);
         }
         let mut status = ExitCode::SUCCESS;
         let mut passed = 0_u64;
@@ -214,7 +215,7 @@ impl Script {
                 last_details = details;
                 if fault.is_some() {
                     print_line(format_args!(
-                        "  chatroom sim script --print --seeds {seed}..{} {}",
+                        "  {program} script --print --seeds {seed}..{} {}",
                         seed + 1,
                         shell_path(path)
                     ))?;

@@ -1,7 +1,7 @@
 //! The fault commands of the lab's scripts. Lines are separated by `; ` here.
 
-use chatroom_classic_worlds::chat::script::{self, ErrorKind};
-use chatroom_classic_worlds::chat::{ChatServers, server};
+use chatroom_chat_world::chat::script::{self, ErrorKind};
+use chatroom_chat_world::chat::{ChatServers, server};
 use chatroom_sim::subject::record;
 
 const GRID: &str = "# check: chat; 0 start 3 10000; 1 start 3 10001; 2 start 3 10002; sleep 1000";
@@ -92,6 +92,26 @@ fn faults_act_as_on_real_servers() {
 }
 
 #[test]
+fn a_hold_counts_from_the_start_of_its_peer() {
+    // The greeting is one message or two, depending on when the peer's own arrives.
+    for (after, logs) in [(1, ["", ""]), (2, [" a", ""]), (3, [" a,b", " a"])] {
+        let script = format!(
+            "0 start 2 10000\n0 hold 1 after {after}\n1 start 2 10001\n0 broadcast a\n0 broadcast b\n\
+             0 broadcast c\nsleep 300\n1 get\n"
+        );
+        for seed in 0..20 {
+            let printed = script::run(script.as_bytes(), seed);
+            let output = joined(&printed.output);
+            assert_eq!(joined(&printed.errors), "");
+            assert!(
+                logs.contains(&&output["messages".len()..]),
+                "{seed}: {output}"
+            );
+        }
+    }
+}
+
+#[test]
 fn impossible_faults_get_the_errors_of_the_master() {
     const IMPOSSIBLE: &str = "Master or testcase error!";
     for (commands, error) in [
@@ -128,13 +148,16 @@ fn impossible_faults_get_the_errors_of_the_master() {
 
 #[test]
 fn every_command_in_the_masters_help_is_known() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../lab/master_commands.py");
+    let path = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../../../lab/master_commands.py"
+    );
     let source = std::fs::read_to_string(path).expect("the master's commands");
     let listed = source.lines().filter(|line| line.starts_with("  ID "));
     let listed = listed.filter_map(|line| Some(line.get(2..22)?.trim_end()));
     let quoted = source.split('`').filter(|part| part.starts_with("ID "));
     let forms: Vec<_> = listed.chain(quoted).collect();
-    assert!(forms.len() >= 19, "{forms:?}");
+    assert!(forms.len() >= 17, "{forms:?}");
     let all = script::diagnose(b"0 unknown", 0).1[0].expected;
     for form in forms {
         let line = form

@@ -2,8 +2,8 @@
 //! determinism.
 
 use chatroom_chat::{ChatServer, Config};
-use chatroom_classic_worlds::chat::judge::ACCURACY;
-use chatroom_classic_worlds::chat::{
+use chatroom_chat_world::chat::judge::ACCURACY;
+use chatroom_chat_world::chat::{
     ChatServers, Grid, Setup, generate, judge, run_seed, script, server,
 };
 use chatroom_machine::{Duration, Instant, ListenerId};
@@ -63,6 +63,11 @@ fn sweep(profile: Profile, seeds: u64) {
             "cases of {profile} that never came up"
         );
     }
+}
+
+#[test]
+fn a_small_sweep_passes() {
+    sweep(Profile::Swarm, 50);
 }
 
 #[test]
@@ -162,7 +167,7 @@ fn saved_plan_runs_like_its_seed() {
 
 #[test]
 fn lab_scripts_print_the_expected_output() {
-    let tests = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests");
+    let tests = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../tests");
     let [plain, faulty] = ["", "failures"].map(|folder| files(&tests.join(folder), "input"));
     assert!(plain.len() >= 50 && faulty.len() >= 12);
     let plain = plain.iter().map(|input| (input, 3));
@@ -278,7 +283,7 @@ fn runs_are_deterministic_within_and_across_processes() {
 /// Returns all events in the run of a committed plan, which must not break anything.
 fn records_of(name: &str) -> Vec<Record> {
     let path = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("tests/plans")
+        .join("../../classic/tests/plans")
         .join(name);
     let plan = Plan::parse(&fs::read(path).expect("it is there")).expect("a plan");
     assert_eq!(
