@@ -1,6 +1,7 @@
 """Reads the table of the chat's commands that have a reply. Python 2.7 and 3."""
 import collections
 import os
+import sys
 
 Query = collections.namedtuple("Query", "form reply help")
 TABLE = os.path.join(os.path.dirname(os.path.abspath(__file__)), "chat_queries.txt")
@@ -8,8 +9,15 @@ TABLE = os.path.join(os.path.dirname(os.path.abspath(__file__)), "chat_queries.t
 
 def read_table():   # type: () -> list[Query]
     with open(TABLE, "rb") as table:
-        rows = [line.split(b"|") for line in table if line.strip() and not line.startswith(b"#")]
-    return [Query(*[field.strip() for field in row]) for row in rows]
+        lines = [(number, line.strip()) for number, line in enumerate(table, 1)]
+    found = []
+    for number, line in lines:
+        if line and not line.startswith(b"#"):
+            fields = [field.strip() for field in line.split(b"|", 2)]
+            if len(fields) != 3 or not all(fields):
+                sys.exit("%s:%d: expected COMMAND | REPLY | HELP" % (TABLE, number))
+            found.append(Query(*fields))
+    return found
 
 
 QUERIES = read_table()

@@ -131,24 +131,31 @@ impl<R: Rules> Commit<R> {
 
     /// Returns a group that can be merged now, with its highest rank and the server to pull from.
     fn next_group(&mut self, cx: &mut Cx<'_>) -> Option<(Rank, (Rank, u32))> {
-        loop {
-            let outsiders = self.statuses.iter();
-            let outsiders = outsiders.filter(|(id, _)| !self.members.contains(**id));
-            let mut unmerged = outsiders
-                .map(|(_, status)| status)
-                .filter(|status| self.is_unmerged(status));
-            if !self.seals {
-                return unmerged
-                    .find_map(|status| Some((status.grid?, self.final_log(status.grid?)?)));
-            }
-            // A later group may have merged an earlier one, and then changed its songs.
-            let group = unmerged.max_by_key(|status| status.up_as_of)?.grid?;
+        let outsiders = self.statuses.iter();
+        let outsiders = outsiders.filter(|(id, _)| !self.members.contains(**id));
+        let unmerged = outsiders.filter(|(_, status)| self.is_unmerged(status));
+        let unmerged: Vec<_> = unmerged
+            .filter_map(|(id, status)| Some((*id, status.grid?, status.up_as_of?)))
+            .collect();
+        for &(_, group, _) in &unmerged {
             let (latest, _) = self.missing_of(group)?;
-            if self.ledger.playlist.get(&bookmark(group, latest)) != Some(ALL_SONGS) {
-                return Some((group, self.final_log(group)?));
+            // A later group that has sealed this one may have merged it, and then changed its songs.
+            let last = self.last_up_set(group)?;
+            let has_sealed = |&(id, other, rank): &(u32, Rank, Rank)| {
+                other != group
+                    && rank > latest
+                    && last.contains(id)
+                    && !self.ledger.is_merged(other, rank)
+            };
+            if self.seals && self.ledger.playlist.get(&bookmark(group, latest)) == Some(ALL_SONGS) {
+                self.handle_merged(cx, group, latest);
+            } else if !(self.seals && unmerged.iter().any(has_sealed))
+                && let Some(log) = self.final_log(group)
+            {
+                return Some((group, log));
             }
-            self.handle_merged(cx, group, latest);
         }
+        None
     }
 
     /// Returns the last coordinator of a group, if it could still resume without this server.
@@ -269,7 +276,9 @@ impl<R: Rules> Commit<R> {
             merge.songs.pop_front();
             last = song;
         }
-        if self.seals && !ops.is_empty() {
+        // Passing over a song that both playlists have is progress too, which must outlast a wait for room.
+        let must_wait = !last.is_empty() && !merge.songs.is_empty();
+        if self.seals && (must_wait || !ops.is_empty()) {
             let song = bookmark(merge.group, merge.latest);
             let url = if merge.songs.is_empty() {
                 ALL_SONGS.into()

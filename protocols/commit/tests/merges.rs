@@ -105,6 +105,21 @@ fn a_grid_recovers_while_a_server_of_the_other_waits() {
 }
 
 #[test]
+fn a_grid_is_merged_while_a_third_waits_for_its_last_server() {
+    let mut grid = SteppedGrid::new(4);
+    for (servers, request) in [(&[0][..], "add first u"), (&[1, 2], "add second u")] {
+        servers.iter().for_each(|at| start(&mut grid, *at));
+        commit(&mut grid, servers[0], &[request]);
+        servers.iter().for_each(|at| kill(&mut grid, *at));
+    }
+    start(&mut grid, 3);
+    commit(&mut grid, 3, &["add third u"]);
+    start(&mut grid, 1);
+    start(&mut grid, 0);
+    assert_eq!(grid.server(3).unwrap().protocol().url("first"), Some("u"));
+}
+
+#[test]
 fn grids_that_recover_together_are_merged() {
     for seed in 0..ORDERS {
         let mut grid = two_grids(seed);
@@ -181,12 +196,17 @@ fn a_merge_that_does_not_fit_waits_for_room() {
     };
     let mut grid = SteppedGrid::new(2);
     start(&mut grid, 0);
+    commit(&mut grid, 0, &["add Both u"]);
     change_all(&mut grid, 0, &|song| format!("add a{song} {url}"));
     kill(&mut grid, 0);
     start(&mut grid, 1);
+    commit(&mut grid, 1, &["add Both u"]);
     change_all(&mut grid, 1, &|song| format!("add b{song} {url}"));
     start(&mut grid, 0);
     assert!(warnings(&grid).ends_with("delete some songs"));
+    commit(&mut grid, 1, &["delete Both"]);
+    kill(&mut grid, 1);
+    start(&mut grid, 1);
 
     change_all(&mut grid, 1, &|song| format!("delete b{song}"));
     assert_eq!(warnings(&grid), "");

@@ -1,5 +1,6 @@
 //! Message order on a small network: under any interleaving of bursts, reads, writes and crashes,
-//! properties 1 to 5, 8 and 9 of the contract hold; 6 and 11 hold once the faults stop.
+//! properties 1 to 5, 8 and 9 hold; 6 and 11 hold once the faults stop. They are numbered as in
+//! docs/reference/guarantees.md.
 
 use crate::random_grid::{AnyChat, Grid, Step, Text, Verdict, assert_holds, ensure};
 use std::collections::BTreeMap;

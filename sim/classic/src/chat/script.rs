@@ -495,6 +495,10 @@ impl Master<'_> {
             self.line = said;
             self.invalid_response(&reply);
             self.line = asked;
+            if said == asked {
+                // Without an earlier broadcast, the server has refused this query.
+                return Ok(());
+            }
         }
     }
 
