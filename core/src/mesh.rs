@@ -356,6 +356,14 @@ impl Mesh {
         link.and_then(|link| link.messages).unwrap_or(0)
     }
 
+    pub(crate) fn is_older_than(&self, release: [u32; 3]) -> bool {
+        let numbers = self.release.split('.');
+        self.release != RELEASE
+            && numbers
+                .map_while(|number| number.parse::<u32>().ok())
+                .lt(release)
+    }
+
     pub(crate) const fn up_count(&self) -> usize {
         self.up
     }

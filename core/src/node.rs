@@ -65,6 +65,8 @@ struct Inner<P: ?Sized> {
     refusal: Refusal,
     /// Whether the protocol has been called since it last flushed.
     needs_flush: bool,
+    /// Whether a change of the free space causes a flush.
+    watches_space: bool,
     phase: Phase,
     started: bool,
     features: Features,
@@ -141,6 +143,7 @@ impl<P: Protocol> Node<P> {
             protocol: Typed::new(P::new(&config)),
             limits: config.limits,
             needs_flush: false,
+            watches_space: true,
             phase: Phase::Running,
             started: false,
             features: Features::of::<P>(),
@@ -231,6 +234,14 @@ impl<P: Protocol> Node<P> {
     #[must_use]
     pub fn without_limits(mut self) -> Self {
         self.inner.mesh.announces_limits = false;
+        self
+    }
+
+    /// Injects a bug: an idle server does not notice that its disk fills up.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn without_watching_space(mut self) -> Self {
+        self.inner.watches_space = false;
         self
     }
 

@@ -732,11 +732,7 @@ impl<E> Context<'_, E> {
     #[doc(hidden)]
     #[must_use]
     pub fn is_older_than(&self, release: [u32; 3]) -> bool {
-        let numbers = self.mesh.release.split('.');
-        self.mesh.release != crate::mesh::RELEASE
-            && numbers
-                .map_while(|number| number.parse::<u32>().ok())
-                .lt(release)
+        self.mesh.is_older_than(release)
     }
 
     /// Returns whether this server has lost its disk: it started empty, but a peer remembers an

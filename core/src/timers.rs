@@ -40,6 +40,8 @@ pub(crate) enum Timer {
     ClientMemory,
     /// More clients are to be sent the lines that were published to them.
     FanOut,
+    /// The free space on the disk has changed, or is to be measured again.
+    Space,
     /// The protocol has something to do.
     Protocol,
 }
@@ -49,7 +51,7 @@ pub(crate) enum Timer {
 const FIRST_ROUTINE: Timer = Timer::Heartbeat;
 
 impl Timer {
-    pub(crate) const ALL: [Self; 16] = [
+    pub(crate) const ALL: [Self; 17] = [
         Self::Silence,
         Self::Greeting,
         Self::Stall,
@@ -65,6 +67,7 @@ impl Timer {
         Self::Shutdown,
         Self::ClientMemory,
         Self::FanOut,
+        Self::Space,
         Self::Protocol,
     ];
 
@@ -85,6 +88,7 @@ impl Timer {
             Self::Hello => "hello",
             Self::ClientMemory => "memory",
             Self::FanOut => "fan-out",
+            Self::Space => "space",
             Self::Protocol => "protocol",
         }
     }

@@ -144,6 +144,7 @@ impl Group {
             "slowest link",
             behind,
             "certificate until",
+            "undelivered",
             "quota",
             "disk",
             "",
@@ -170,6 +171,9 @@ impl Group {
                 slowest.map(|(peer, micros)| format!("{} to {peer}", round_trip(micros))),
                 lag.map(|lag| lag.to_string()),
                 text("certificate-until"),
+                text("undelivered")
+                    .zip(text("undelivered-seconds"))
+                    .map(|(count, age)| format!("{count} for {age} s")),
                 text("quota").map(|levels| levels.trim_matches(['[', ']']).to_owned()),
                 disk(member),
                 self.problem(member).map(|problem| format!("! {problem}")),

@@ -64,6 +64,8 @@ JSON
     lacking           its replicas that could not take over from their leaders
     lost              the groups that have lost too many disks
     receiving         the progress of incoming snapshots
+    undelivered       how many messages to agents and entities its leaders have yet to deliver, and
+                      the age of the oldest, once that is a second
     removed           the servers that have left the grid
     quota             the shards that are nearly-full (from 80 %) or full (from 99 %)
 

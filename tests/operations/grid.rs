@@ -274,6 +274,20 @@ fn options_that_differ_between_servers_get_a_warning_each() {
 }
 
 #[test]
+fn check_enforces_the_limit_on_entity_types() {
+    for (count, code) in [(400, 0), (401, 2)] {
+        let kind = |number| format!("[agent.T{number}]\ntype = \"entity\"\nshards = 1\n");
+        let types: String = (0..count).map(kind).collect();
+        let file = GridFile::new(&(on(&[host()]) + &types));
+        let output = run(&format!("grid check {file}"));
+        let said = text(&output.stderr);
+        assert_eq!(output.status.code(), Some(code), "{said}");
+        let is_refused = said.contains("401 entity types: expected at most 400");
+        assert_eq!(is_refused, code != 0, "{said}");
+    }
+}
+
+#[test]
 fn ambiguous_server_selection_is_an_error() {
     let file = GridFile::new(&on(&[host(), host()]));
     for (line, expected) in [

@@ -32,9 +32,10 @@ def processor_time(pid: int) -> float:
 
 
 @contextlib.contextmanager
-def running(folder: str, host: str) -> Iterator[tuple[int, Master]]:
+def running(folder: str, host: str, servers: int = 1) -> Iterator[tuple[int, Master]]:
     """Runs the application, and yields its process id and a connection that speaks the protocol of entities."""
     command = [str(PROGRAM), "run", "app.py", "--state", "state", "--host", host, "--log", "error"]
+    command += ["--servers", str(servers)]
     with subprocess.Popen(command, cwd=folder, env=ENVIRONMENT, stdout=subprocess.PIPE, text=True) as process:
         try:
             assert process.stdout and process.stdout.readline().startswith("ready: ")

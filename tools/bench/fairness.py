@@ -1,12 +1,13 @@
 #!/usr/bin/env python3
 """Measures how a burst of work delays other keys, and whether memory returns when records are gone.
 
-    python3 tools/bench/fairness.py [--size 100000] [--only after,at,fan-out,memory] [--delay 20]
+    python3 tools/bench/fairness.py [--size 100000] [--only after,at,fan-out,memory,scale] [--delay 20]
 
 The program is target/release/chatroom, and the state is in $TMPDIR. In a burst, --size entities each get one call:
 from timers that are due together, or from a fan-out. Meanwhile three clients each keep calling one further key: of
 the same type, of another type, and one that calls another entity and waits for it. `memory` stores --size states,
-events and results with an idempotency key, and then deletes them or lets them expire.
+events and results with an idempotency key, and then deletes them or lets them expire. `scale` sends a
+text of 1 kB or 20 kB to 400 entities and to 4,000, on one server and on three.
 """
 import argparse
 import contextlib
@@ -16,6 +17,7 @@ import os
 import subprocess
 import tempfile
 import time
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -47,6 +49,9 @@ class Item:
     def progress(self, ctx: chatroom.Context) -> int:
         return RUNG
 
+    def read(self, ctx: chatroom.Context, text: str) -> None:
+        self.ring(ctx)
+
     def fill(self, ctx: chatroom.Context) -> None:
         self.text = "x" * 500
 
@@ -66,6 +71,14 @@ class Other:
     def spread(self, ctx: chatroom.Context, start: int, stop: int) -> None:
         for number in range(start, stop):
             ctx.send(Item, str(number)).ring()
+
+    def announce(self, ctx: chatroom.Context, first: int, text: str) -> None:
+        for group in range(first, first + 10):
+            ctx.send(Other, str(group)).pass_on(text)
+
+    def pass_on(self, ctx: chatroom.Context, text: str) -> None:
+        for member in range(40):
+            ctx.send(Item, f"{ctx.key}-{member}").read(text)
 
     def progress(self, ctx: chatroom.Context) -> int:
         return RUNG
@@ -122,6 +135,33 @@ def burst(name: str, host: str, client: Master, args: argparse.Namespace) -> Non
     print(f"{name:20}{time.time() - due:10.1f}", *(f"{cell:>15}" for cell in cells), flush=True)
 
 
+@contextlib.contextmanager
+def application(servers: int = 1) -> Iterator[tuple[str, str, int, Master]]:
+    """Runs APP, and yields its folder, its host, its process id and a client."""
+    host = next(HOSTS)
+    with tempfile.TemporaryDirectory() as folder:
+        Path(folder, "app.py").write_text(APP)
+        with running(folder, host, servers) as (pid, client):
+            yield folder, host, pid, client
+
+
+def announce(servers: int, length: int, size: int) -> float:
+    """Returns the seconds until `size` entities have read a text."""
+    with application(servers) as (_, host, _, client):
+        began = time.perf_counter()
+        arguments = ({"first": first, "text": "x" * length} for first in range(0, size // 40, 10))
+        Caller(client).call([("Other", "root", "announce", each) for each in arguments])
+        probe(host, PROBES["same type"], size)
+        return time.perf_counter() - began
+
+
+def scale() -> None:
+    print(f"{'seconds':24}{'400':>8}{'4,000':>8}{'ratio':>8}")
+    for servers, length in itertools.product((1, 3), (1000, 20_000)):
+        few, many = (announce(servers, length, size) for size in (400, 4000))
+        print(f"{f'{length // 1000} kB, --servers {servers}':24}{few:8.2f}{many:8.2f}{many / few:8.1f}", flush=True)
+
+
 def resident(pid: int) -> str:
     """Returns the resident MiB of the servers, and of the supervisor with its workers."""
     pages = {True: 0, False: 0}
@@ -159,19 +199,19 @@ def main() -> None:
     parser.add_argument("--size", type=int, default=100_000)
     parser.add_argument("--width", type=int, default=1000, help="the sends of one call in the fan-out")
     parser.add_argument("--delay", type=float, default=20, help="the seconds until the timers are due")
-    parser.add_argument("--only", default="after,at,fan-out,memory")
+    parser.add_argument("--only", default="after,at,fan-out,memory,scale")
     args = parser.parse_args()
-    if args.only != "memory":
+    if set(args.only.split(",")) - {"memory", "scale"}:
         print(f"{'ms: 99 % / worst':20}{'burst, s':>10}", *(f"{name:>15}" for name in PROBES))
     for name in args.only.split(","):
-        host = next(HOSTS)
-        with tempfile.TemporaryDirectory() as folder:
-            Path(folder, "app.py").write_text(APP)
-            with running(folder, host) as (pid, client):
-                if name == "memory":
-                    memory(folder, pid, client, args)
-                else:
-                    burst(name, host, client, args)
+        if name == "scale":
+            scale()
+            continue
+        with application() as (folder, host, pid, client):
+            if name == "memory":
+                memory(folder, pid, client, args)
+            else:
+                burst(name, host, client, args)
 
 
 if __name__ == "__main__":

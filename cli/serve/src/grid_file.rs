@@ -93,6 +93,15 @@ impl GridFile {
         composition.map_err(|mistakes| Failure::usage(mistakes, hint))
     }
 
+    /// Applies the limit of `grid apply` to the entity types. A server that has more still starts.
+    pub(crate) fn check_entity_routes(&self, types: &[AgentType]) -> Result<(), Failure> {
+        let checked = self.agents.unchecked(types).check_entity_routes();
+        checked.map_err(|mistake| {
+            let hint = "let similar entities share a type, and tell them apart by their keys";
+            Failure::usage(self.locate(&mistake), hint)
+        })
+    }
+
     /// Returns the request lines that describe this file's agents to a running grid, for `grid
     /// plan` and `grid apply`. The agents are not validated here, because only the servers know
     /// their types.

@@ -11,8 +11,8 @@ use crate::slots::Owner;
 use crate::timers::Timer;
 use alloc::format;
 use chatroom_machine::{
-    Abandoned, Action, ApiMisuse, Conn, Dialled, Disconnect, Halt, Incoming, Instant, ListenerId,
-    Refused, Rights, Timeout, VolumeId,
+    Abandoned, Action, ApiMisuse, Conn, Dialled, Disconnect, Duration, Halt, Incoming, Instant,
+    ListenerId, Refused, Rights, Timeout, VolumeId,
 };
 
 /// Returns the layer that owns the connections accepted on a listener.
@@ -23,6 +23,9 @@ const fn owner_of(listener: ListenerId) -> Option<Owner> {
         ListenerId(_) => None,
     }
 }
+
+/// Half of the interval at which a driver measures the free space.
+const SPACE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The methods of [`Machine`](chatroom_machine::Machine), which [`Node`](super::Node) forwards.
 impl AnyNode<'_> {
@@ -276,12 +279,28 @@ impl AnyNode<'_> {
         if recovered && self.features.fail_stop && !self.features.hosts {
             self.revive();
         }
+        if self.out.timers.fired(Timer::Space, self.out.now) {
+            self.review_space();
+        }
         self.finish_call();
         Ok(())
     }
 
-    pub(super) const fn handle_free_space(&mut self, _: Instant, bytes: u64) {
+    /// This call must cause no output, so a timer lets the protocol act on it.
+    pub(super) fn handle_free_space(&mut self, now: Instant, bytes: u64) {
         self.volumes.set_free_space(bytes);
+        let watches = self.watches_space && !self.mesh.is_older_than([0, 1, 6]);
+        if self.features.flushes && watches && self.phase != Phase::Halted {
+            self.out.timers.set(Timer::Space, Some(now));
+        }
+    }
+
+    /// Lets the protocol see the free space. The driver measures that only while it has calls to
+    /// make, so this recurs even on an idle server without peers.
+    fn review_space(&mut self) {
+        self.needs_flush = true;
+        let next = self.out.now + SPACE_INTERVAL;
+        self.out.timers.set(Timer::Space, Some(next));
     }
 
     pub(super) fn take_abandoned(&mut self) -> Abandoned {
@@ -364,6 +383,9 @@ impl AnyNode<'_> {
             self.clients.handle_memory_timeout(out);
             // The protocol may have held back replies.
             self.needs_flush = true;
+        }
+        if self.out.timers.fired(Timer::Space, now) {
+            self.review_space();
         }
         // A link that was read above may have caused a timeout that is due already.
         let due = self.protocol.next_timeout().is_some_and(|at| at <= now);

@@ -463,7 +463,7 @@ impl AnyNode<'_> {
         let client = self.clients.get_mut(conn)?;
         client.awaits_reply = client.finished && self.protocol.owes(conn);
         let is_drained = client.finished && client.unprocessed.is_empty();
-        if client.is_dismissed() || client.waits_for_slot() {
+        if client.is_dismissed() || client.waits_for_slot() || client.is_malformed {
             Some(Wait::Check)
         } else if client.blocked {
             Some(Wait::Congestion)

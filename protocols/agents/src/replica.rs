@@ -12,6 +12,7 @@ mod env;
 mod message;
 mod new_epoch;
 mod outputs;
+mod pacing;
 mod queries;
 mod quorum;
 mod read_index;
@@ -20,6 +21,7 @@ mod rehash;
 mod repair;
 mod restoring;
 mod send_window;
+mod sending;
 mod snapshots;
 mod transfer;
 #[cfg(test)]
@@ -29,11 +31,11 @@ mod upload;
 pub(crate) use env::ReplicaEnv;
 pub(crate) use message::ToReplica;
 pub(crate) use outputs::Outputs;
+pub(crate) use pacing::Undelivered;
 pub(crate) use readiness::Unready;
 pub(crate) use restoring::slot_of_snapshot;
 pub(crate) use transfer::TransferLimits;
 
-use crate::agent::{Address, Origin};
 use crate::bounds::Backpressure;
 use crate::codec::Write;
 use crate::consensus_codec::{read_record, write_record};
@@ -41,7 +43,7 @@ use crate::envelope::{Content, Envelope};
 use crate::event::AgentsEvent;
 use crate::format::Format;
 use crate::journal::ToStore;
-use crate::message::{AgentMessage, Endpoint, Entry, OutboxEntry, Position, RESEND_TIMEOUT};
+use crate::message::{Endpoint, Entry, Position, RESEND_TIMEOUT};
 use crate::proposals::Proposals;
 use crate::state::{ALL_RECEIVED, Garbage, Scope, State, bucket_address};
 use alloc::boxed::Box;
@@ -57,11 +59,11 @@ use chatroom_machine::{Duration, Instant};
 use chatroom_replica::transfer::Cursor;
 use download::Downloads;
 use new_epoch::new_epoch;
+use pacing::SendWindows;
 use queries::Queries;
 use quorum::QuorumRule;
 use read_index::ReadIndex;
 use repair::{Repair, Stops};
-use send_window::SendWindow;
 use snapshots::Snapshots;
 use upload::Uploads;
 
@@ -95,8 +97,8 @@ pub(crate) struct Replica {
     proposals: Proposals,
     pub(crate) queries: Queries,
     read_index: ReadIndex,
-    /// The leader's send window for each stream, by (sending bucket, receiver).
-    sent: BTreeMap<(u16, Endpoint), SendWindow>,
+    /// The leader's send window for each stream.
+    sent: SendWindows,
     /// The streams that may have something new to send, as (sending bucket, receiver).
     touched: BTreeSet<(u16, Endpoint)>,
     /// Whether the log is written to disk.
@@ -155,7 +157,7 @@ impl Replica {
             proposals: Proposals::default(),
             queries: Queries::default(),
             read_index: ReadIndex::new(env),
-            sent: BTreeMap::new(),
+            sent: SendWindows::default(),
             touched: BTreeSet::new(),
             is_stored,
             disk_is_full: false,
@@ -191,6 +193,7 @@ impl Replica {
                 "compacted a slot before applying it"
             );
         }
+        self.sent.check_invariants();
         // A replica that has stopped may have applied only part of a value.
         if self.repair.is_none() {
             self.state.check_invariants();
@@ -463,8 +466,10 @@ impl Replica {
 
     /// Handles the acknowledgement that `by` has applied the messages of `bucket` up to `at`.
     pub(crate) fn handle_ack(&mut self, now: Instant, bucket: u16, by: Endpoint, at: Position) {
-        if let Some(send_window) = self.sent.get_mut(&(bucket, by)) {
-            send_window.acknowledge(now, at);
+        if let Some(()) = self
+            .sent
+            .change((bucket, by), |window| window.acknowledge(now, at))
+        {
             self.touched.insert((bucket, by));
         }
         if self.state.waits_for(bucket, by, at) {
@@ -480,7 +485,7 @@ impl Replica {
             .receivers()
             .filter(|(_, endpoint)| concerns(*endpoint));
         for stream in concerned {
-            self.sent.remove(&stream);
+            self.sent.restart(stream);
             self.touched.insert(stream);
         }
         let mut leaving = self.state.moves.leaving.values();
@@ -590,11 +595,7 @@ impl Replica {
                 self.change_voters(env, outputs);
             }
         }
-        for (stream, send_window) in &mut self.sent {
-            if send_window.time_out(env.now) {
-                self.touched.insert(*stream);
-            }
-        }
+        self.sent.time_out(env.now, &mut self.touched);
         if self.proposals.is_draining && self.leads() && !self.has_values_in_flight() {
             self.offer_repairs(env, outputs);
         }
@@ -777,7 +778,7 @@ impl Replica {
                 self.read_index.reset_rounds();
                 self.proposals.reset();
                 self.reconfiguration = Reconfiguration::default();
-                self.sent.clear();
+                self.sent = SendWindows::default();
                 self.touched = self.state.receivers().collect();
                 outputs.events.push(AgentsEvent::Leading {
                     agent: Arc::clone(&env.scope.agent.name),
@@ -792,67 +793,6 @@ impl Replica {
                 agent: Arc::clone(&env.scope.agent.name),
                 slot,
             }),
-        }
-    }
-
-    /// As leader, sends moving buckets and outbox entries, as far as the send windows allow.
-    fn send_outboxes(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
-        if !self.leads() {
-            self.sent.clear();
-            return self.touched.clear();
-        }
-        self.send_buckets(env, outputs);
-        for (bucket, to) in core::mem::take(&mut self.touched) {
-            if to.is_agent() && self.state.is_restoring() {
-                continue;
-            }
-            let send_window = self.sent.entry((bucket, to)).or_default();
-            let from = bucket_address(env.scope, bucket);
-            for (at, after, outgoing) in self.state.outgoing(bucket, to, send_window.last) {
-                if self.state.would_overtake(env.scope, bucket, to, outgoing) {
-                    self.touched.insert((bucket, to));
-                    break;
-                }
-                if !send_window.admit(env.now, at, outgoing, env.window) {
-                    break;
-                }
-                let content = match (outgoing, to) {
-                    (
-                        OutboxEntry::Message {
-                            port,
-                            reply_port,
-                            body,
-                        },
-                        Endpoint::Agent(address),
-                    ) => {
-                        let sender = Address::new(Origin::Agent(from, reply_port.clone()));
-                        let mut entry = Vec::with_capacity(body.len() + 64);
-                        Entry::Message(AgentMessage {
-                            bucket: address.bucket,
-                            from: Endpoint::Agent(from),
-                            at,
-                            after,
-                            port,
-                            sender,
-                            body,
-                            more: (0, &[]),
-                            wants_relay: false,
-                        })
-                        .write(&mut entry);
-                        Content::Entry(entry)
-                    }
-                    (outgoing, _) => Content::Answer {
-                        from,
-                        at,
-                        after,
-                        outgoing: send_window::sendable(outgoing),
-                    },
-                };
-                outputs.envelopes.push(Envelope { to, content });
-            }
-            if send_window.last == Position::default() {
-                self.sent.remove(&(bucket, to));
-            }
         }
     }
 

@@ -150,6 +150,13 @@ impl Agents {
         self.groups.space.bug = Some(bug);
     }
 
+    /// Injects a bug: a leader sends its whole outbox at once, and then pauses ever longer between
+    /// retransmissions.
+    #[doc(hidden)]
+    pub const fn send_unpaced(&mut self) {
+        self.groups.is_unpaced = true;
+    }
+
     fn shortage(&self) -> Shortage {
         let for_replicas = self.groups.missing_space(self.storage.room);
         let for_maintenance = for_replicas.max(self.scrubber.missing_space);

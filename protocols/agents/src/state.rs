@@ -236,6 +236,18 @@ impl State {
         })
     }
 
+    /// Returns the sequence numbers of a bucket's outbox entries for `to`.
+    pub(crate) fn outbox_numbers(&self, bucket: u16, to: Endpoint) -> core::ops::Range<u64> {
+        let stream = self
+            .buckets
+            .get(&bucket)
+            .and_then(|bucket| bucket.outbox.get(&to));
+        stream.map_or(0..0, |stream| {
+            let end = stream.last.number + 1;
+            end - stream.waiting.len() as u64..end
+        })
+    }
+
     /// Returns whether an acknowledgement from `to` up to `at` would remove entries from the
     /// outbox.
     pub(crate) fn waits_for(&self, bucket: u16, to: Endpoint, at: Position) -> bool {

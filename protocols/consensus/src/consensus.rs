@@ -344,7 +344,13 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
     /// Limits the growth of the log until the next call. Unlike a server with a
     /// [full](Disk::is_full) backlog, one without credit may go on leading.
     #[doc(hidden)]
-    pub const fn set_credit(&mut self, credit: Credit) {
+    pub fn set_credit(&mut self, credit: Credit) {
+        // The leader's own acceptor may have refused proposals, and now has room for some.
+        if self.awaits_credit(credit)
+            && let Role::Leading(leader) = &mut self.role
+        {
+            leader.reset_backoff();
+        }
         self.credit = credit.proposing;
         self.acceptor.credit = credit.storing;
         self.acceptor.is_closed = !credit.accepts;

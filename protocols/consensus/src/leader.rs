@@ -410,4 +410,10 @@ impl<V: Value> Leader<V> {
         let late = sent.filter(|sent| sent.is_late(now, pause));
         late.map(|sent| sent.repeat(now)).count() > 0
     }
+
+    pub(crate) fn reset_backoff(&mut self) {
+        for commander in &mut self.commanders {
+            commander.sent.reset();
+        }
+    }
 }

@@ -67,6 +67,11 @@ impl Journal {
             return;
         }
         self.recorded_at = cx.now();
+        self.store_decisions(cx, frontier);
+    }
+
+    /// Does the same at once.
+    pub(crate) fn store_decisions(&mut self, cx: &mut Cx<'_>, frontier: u64) {
         if self.recorded < frontier {
             self.recorded = frontier;
             store(cx, &Record::Paxos(PaxosRecord::Decided(frontier)));

@@ -635,6 +635,9 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
         self.answer_reads(cx);
         self.send_new(cx);
         self.propose(cx);
+        if cx.unsaved() > 0 {
+            self.record_decisions_early(cx);
+        }
         self.take_snapshot(cx);
         self.report_vote(cx);
         self.report_lost_votes(cx);

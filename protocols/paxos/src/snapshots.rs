@@ -114,6 +114,8 @@ struct Saving {
     last: Option<u64>,
     /// The number of the first rewritten log record. Compaction discards all records before it.
     first: u64,
+    /// Whether the log lacks the decided values that the snapshot covers.
+    is_from_peer: bool,
 }
 
 /// A snapshot that is being received from a peer.
@@ -295,6 +297,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             self.replace_snapshot(cx, self.state.next, size, None);
             self.consensus.forget_below(self.snapshots.previous);
         } else {
+            self.record_decisions_early(cx);
             self.keep_records(cx, self.state.next);
             self.begin(cx);
         }
@@ -415,7 +418,17 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             held: None,
             last: Some(last),
             first,
+            is_from_peer: false,
         });
+    }
+
+    /// Adds the decisions to a write that is made anyway, if the disk is tight. After a crash it may
+    /// have no room to accept their values again.
+    pub(crate) fn record_decisions_early(&mut self, cx: &mut Cx<'_>) {
+        let saving = self.snapshots.saving.as_ref();
+        if self.space.is_tight && !saving.is_some_and(|saving| saving.is_from_peer) {
+            self.journal.store_decisions(cx, self.consensus.frontier());
+        }
     }
 
     /// Discards the records that the recovered snapshot covers, if the disk needs their space. A crash
@@ -642,6 +655,9 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         self.snapshots.writing = None;
         if !cx.is_ephemeral() {
             self.keep_records(cx, self.state.next);
+        }
+        if let Some(saving) = &mut self.snapshots.saving {
+            saving.is_from_peer = true;
         }
         let snapshot = self.draft(bytes);
         self.finish(cx, snapshot);

@@ -21,7 +21,7 @@ pub(crate) struct Space {
     /// By how many bytes the pending commands may grow the state.
     growing: usize,
     /// Whether this server lacks plenty of space.
-    is_tight: bool,
+    pub(crate) is_tight: bool,
     /// Whether the next snapshot must begin early, to make room.
     pub(crate) compacts: bool,
     pub(crate) shortage: Shortage,

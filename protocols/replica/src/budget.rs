@@ -261,6 +261,8 @@ pub struct Budget {
     before: (u64, u64),
     /// Since when only undecided values keep a checkpoint from fitting.
     undecided_since: Option<Instant>,
+    /// How much may still be undecided of what the log had at the start. No admission has counted that.
+    recovered: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, Hash)]
@@ -304,6 +306,7 @@ impl Budget {
         if let Some(records) = figures.records {
             self.measure(now, free, records, figures.is_synced);
         }
+        self.recovered = Some(figures.undecided.min(self.recovered.unwrap_or(u64::MAX)));
         let forgotten = self.excess_history(room, &figures);
         figures.state -= forgotten;
         figures.history -= forgotten;
@@ -356,10 +359,11 @@ impl Budget {
     /// Returns whether the whole log must be compacted now, because soon that would not fit, or
     /// because a peer's snapshot wants room.
     fn begin_compaction(&mut self, room: Room, free: u64, figures: &Figures) -> bool {
-        let Figures {
-            logged, wants_room, ..
-        } = *figures;
+        let logged = figures.logged;
         let state = figures.state + figures.undecided;
+        // The padding of a log that was recovered is unknown, and may be all that keeps writes out.
+        let is_first = self.compacted_at.is_none();
+        let wants_room = figures.wants_room || is_first && self.missing_to_grow(room, figures) > 0;
         let spare = free.saturating_sub(room.margin(state) + room.unit);
         if spare >= with_copy(state).max(1) && !wants_room
             || self.freeing.is_some()
@@ -369,8 +373,7 @@ impl Budget {
             return false;
         }
         let obsolete = self.capacity.saturating_sub(free).saturating_sub(state);
-        // The padding of a log that was recovered is unknown, so the first attempt needs no gain.
-        let is_worthwhile = self.compacted_at.is_none() || obsolete >= room.unit.max(state / 16);
+        let is_worthwhile = is_first || obsolete >= room.unit.max(state / 16);
         // One shard's checkpoint may free nothing, and leave no room for those of the others.
         let begins = (wants_room || spare <= state + state / 8) && is_worthwhile || figures.is_due;
         if begins {
@@ -429,7 +432,8 @@ impl Budget {
         };
         let needed = Thresholds::of(room, figures.state);
         let yielding = with_copy(spare_history(figures.history, room.unit));
-        let allowance = match self.capacity.checked_sub(needed.growth) {
+        let recovered = with_copy(self.recovered.unwrap_or(0));
+        let allowance = match self.capacity.checked_sub(needed.growth + recovered) {
             _ if free < room.unit / 2 && !is_compacting => Allowance::Nothing,
             _ if to_compact > 0 || self.capacity < needed.overwrites => Allowance::Deletes,
             // What a roomy disk reports is the same as in earlier releases, whose recordings replay.
@@ -438,9 +442,16 @@ impl Budget {
             None if self.capacity >= needed.reserve => Allowance::Reserve,
             None => Allowance::Overwrites,
         };
+        (
+            allowance,
+            self.missing_to_grow(room, figures).max(to_compact),
+        )
+    }
+
+    /// Returns how much capacity is missing for writes of the largest size.
+    fn missing_to_grow(&self, room: Room, figures: &Figures) -> u64 {
         let for_writes = with_copy(largest_writes(room.unit, figures.writers));
-        let to_grow = (needed.growth + for_writes).saturating_sub(self.capacity);
-        (allowance, to_grow.max(to_compact))
+        (Thresholds::of(room, figures.state).growth + for_writes).saturating_sub(self.capacity)
     }
 }
 

@@ -46,6 +46,8 @@ pub(crate) const SCRUBS: Note = Note::new("scrubs", 0..=1, 0);
 /// The free bytes of each disk during that check's [last rewrite](crate::tight_disks), or 0 for
 /// no such rewrite.
 pub(crate) const FREE_SPACE: Note = Note::new("free-space", 0..=u32::MAX, 0);
+/// The size of each message in that check's [backlog](crate::backlog), or 0 for no backlog.
+pub(crate) const BACKLOG: Note = Note::new("backlog", 0..=50_000, 0);
 
 impl Note {
     pub(crate) const fn new(name: &'static str, range: RangeInclusive<u32>, default: u32) -> Self {
@@ -83,6 +85,13 @@ impl Note {
     }
 }
 
+/// An injected bug that leaves servers idle when they should act.
+#[derive(Clone, Copy)]
+pub(crate) enum IdleBug {
+    BesideBacklog,
+    BesideFillingDisk,
+}
+
 /// Creates the servers of one run.
 pub(crate) struct Grid {
     pub(crate) composition: Composition,
@@ -94,6 +103,7 @@ pub(crate) struct Grid {
     pub(crate) defect: Option<Defect>,
     pub(crate) scrubs: bool,
     pub(crate) space_bug: Option<SpaceBug>,
+    pub(crate) idle_bug: Option<IdleBug>,
     high_water: usize,
 }
 
@@ -160,6 +170,7 @@ impl Grid {
             defect: None,
             scrubs: false,
             space_bug: None,
+            idle_bug: None,
             high_water: HIGH_WATER.get(plan)? as usize,
         })
     }
@@ -217,6 +228,11 @@ impl World for Grid {
         if let Some(bug) = self.space_bug {
             node = node.with_injected_bug(|server: &mut Agents| server.inject_space_bug(bug));
         }
+        node = match self.idle_bug {
+            Some(IdleBug::BesideBacklog) => node.with_injected_bug(Agents::send_unpaced),
+            Some(IdleBug::BesideFillingDisk) => node.without_watching_space(),
+            None => node,
+        };
         if self.scrubs {
             node
         } else {

@@ -18,6 +18,7 @@
 #![cfg_attr(not(unix), allow(dead_code, reason = "workers need Unix sockets"))]
 
 mod application;
+mod backlog;
 mod calendar;
 mod clients;
 mod directive;

@@ -40,7 +40,8 @@
 //! - `progress`: Once all faults have ended, or only a partial partition is left, nothing stays
 //!   pending through 15 s in which no call starts. After 5 s an operator lifts the quota, but only
 //!   if stored data may fill a shard: a backlog must drain by itself. Clocks are not advanced
-//!   beyond a date that has come, so a late one violates this too.
+//!   beyond a date that has come, so a late one violates this too. In a large backlog,
+//!   no delivery comes more than 2 s after the last.
 //! - `disk-space`: No rewrite of files fills a disk. The scenario with
 //!   [small disks](chatroom_classic_worlds::kv::small_disks) has further properties.
 //! - `protocol`, `healthy`: Replies are well-formed. No replica stops, panics or fails to read a
@@ -61,7 +62,7 @@ mod quota;
 mod small_disks;
 
 use crate::directive::Directive;
-use crate::grid::{Grid, HAS_FEED, SCRUBS};
+use crate::grid::{BACKLOG, Grid, HAS_FEED, IdleBug, QUOTA, SCRUBS};
 use crate::simulation::{Detail, Outcome, simulate};
 use chatroom_agents::flaws::{Defect, ENTITY_BUGS};
 use chatroom_agents::{AgentSpec, Composition, SpaceBug, entity_type, types};
@@ -109,7 +110,8 @@ const EXPECTED: [&str; 31] = [
 ];
 
 /// The notes that these plans may have. docs/reference/plans.md explains them.
-const NOTES: [&str; 19] = [
+const NOTES: [&str; 20] = [
+    "backlog",
     "dates",
     "failures",
     "feed",
@@ -136,6 +138,10 @@ const DEFECTS: [(&str, Defect); 2] = [
     ("cut-link-stops-calls", Defect::NoTunnels),
     ("denies-new-type", Defect::StaleDenial),
 ];
+const IDLE_BUGS: [(&str, IdleBug); 2] = [
+    ("idles-on-backlog", IdleBug::BesideBacklog),
+    ("overlooks-filling-disk", IdleBug::BesideFillingDisk),
+];
 const SPACE_BUGS: [(&str, SpaceBug); 3] = [
     ("ignores-free-space", SpaceBug::IgnoresFreeSpace),
     ("admits-growth", SpaceBug::AdmitsGrowth),
@@ -157,6 +163,7 @@ impl EntityServers {
         of_entities
             .chain(defects)
             .chain(SPACE_BUGS.map(|(name, _)| name))
+            .chain(IDLE_BUGS.map(|(name, _)| name))
     }
 
     /// Returns servers with the injected bug of this name, if there is one.
@@ -187,6 +194,14 @@ impl EntityServers {
         let mut grid = Grid::new(plan, &base, entity_type, &exerciser::kinds(plan)?)?;
         grid.defect = self.bug_among(&DEFECTS);
         grid.space_bug = self.bug_among(&SPACE_BUGS);
+        grid.idle_bug = self.bug_among(&IDLE_BUGS);
+        if BACKLOG.get(plan)? > 0 {
+            // The quota is for the receivers. The senders' would refuse the calls that fill an outbox.
+            let mut agents = grid.composition.agents.iter_mut();
+            if let Some(senders) = agents.find(|agent| agent.name == grid.kinds[0]) {
+                senders.attributes.remove(QUOTA.name);
+            }
+        }
         grid.scrubs = SCRUBS.get(plan)? == 1 && self.bug.is_none();
         if HAS_FEED.get(plan)? == 1 {
             let mut steps = Directive::all(plan);

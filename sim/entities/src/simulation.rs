@@ -7,6 +7,7 @@ mod sessions;
 mod time;
 
 use crate::application::Application;
+use crate::backlog::BacklogCheck;
 use crate::clients::Clients;
 use crate::directive::{Directive, Fault, Span};
 use crate::endless::{CUT_AT_HORIZON, Rounds};
@@ -94,6 +95,7 @@ pub(crate) fn simulate(
     // A user's test is about the application, and should not pay for checks of the servers.
     let tests_servers = application.is_traceable();
     let tight_disks = TightDisks::of(plan)?.filter(|_| tests_servers);
+    let backlog = BacklogCheck::of(plan, &grid.kinds)?.filter(|_| tests_servers);
     let known = script.before_pauses(plan);
     let mut simulation = Simulation {
         plan,
@@ -129,6 +131,7 @@ pub(crate) fn simulate(
     }
     let result = staged
         .and_then(|()| simulation.run(&mut engine))
+        .and_then(|()| backlog.map_or(Ok(()), |check| simulation.check_backlog(&mut engine, check)))
         .and_then(|()| tight_disks.map_or(Ok(()), |disks| disks.check(&mut engine)));
     let outcome = engine.finish();
     let mut violation = outcome.violation.or(result.err());
@@ -254,6 +257,24 @@ impl Simulation<'_> {
             }
             self.end_step(engine);
         }
+        Ok(())
+    }
+
+    fn check_backlog(
+        &mut self,
+        engine: &mut Engine<'_, (Option<Recorder>, Network)>,
+        mut check: BacklogCheck<'_>,
+    ) -> Checked {
+        check.begin(&mut engine.observer().1, self.history.now);
+        while engine.run_until(Instant::from_micros(self.history.now)) {
+            if check.step(&mut engine.observer().1, self.history.now)? {
+                self.history.counts.hit("drained a backlog");
+                return Ok(());
+            }
+            self.end_step(engine);
+        }
+        let end = self.plan.phases.end;
+        self.history.counts.waive("progress", Cause::EARLY_END, end);
         Ok(())
     }
 

@@ -333,7 +333,7 @@ impl Replica {
     pub(super) fn adopt(&mut self, env: ReplicaEnv<'_>, bucket: u16, outputs: &mut Outputs) {
         // The bucket may have been in this group before, so drop stale stream state.
         self.proposals.forget(bucket);
-        self.sent.retain(|(of, _), _| *of != bucket);
+        self.sent.forget(bucket);
         let streams = self.state.buckets.get(&bucket).into_iter();
         let endpoints = streams.flat_map(|state| state.outbox.keys());
         self.touched

@@ -108,6 +108,7 @@ fn env(directory: &Directory, group: usize, now: Instant, format: Format) -> Rep
         kept: 1 << 18,
         credit: chatroom_consensus::Credit::UNLIMITED,
         window: 1 << 18,
+        paces: true,
         bounds: crate::bounds::Bounds {
             high_water: 1 << 20,
             replies: 1 << 20,

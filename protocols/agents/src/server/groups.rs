@@ -55,6 +55,8 @@ pub(super) struct Groups {
     pub(super) disk: OwnDisk,
     /// Whether the server is handing over its work, in order to exit.
     pub(super) is_stopping: bool,
+    /// An injected bug.
+    pub(super) is_unpaced: bool,
     pub(super) space: DiskSpace,
 
     /// The local replicas by group index; `None` for groups without one.
@@ -98,6 +100,7 @@ impl Groups {
             directory,
             disk: OwnDisk::default(),
             is_stopping: false,
+            is_unpaced: false,
             space: DiskSpace::default(),
             replicas: (0..count).map(|_| None).collect(),
             owners: BTreeMap::new(),
@@ -171,6 +174,7 @@ impl Groups {
             } else {
                 self.setup.high_water / 2
             },
+            paces: !(self.is_unpaced || cx.is_older_than([0, 1, 6])),
             room: self.room(cx),
             credit: self.space.credit(cx),
             ..self.offline_env(peers, cx.now(), directory, group)
@@ -200,6 +204,7 @@ impl Groups {
             room: Room::default(),
             credit: Credit::UNLIMITED,
             window: self.setup.window(),
+            paces: false,
             kept: self.setup.high_water / 4,
             bounds: Bounds {
                 high_water: self.setup.high_water,

@@ -124,7 +124,11 @@ impl Composition {
     }
 
     /// Checks the routes among the entity types before any time is spent on creating them.
-    fn check_entity_routes(&self) -> Result<(), String> {
+    ///
+    /// # Errors
+    /// There are too many entity types, or their names are too long.
+    #[doc(hidden)]
+    pub fn check_entity_routes(&self) -> Result<(), String> {
         let types = self.agents.iter().filter(|agent| agent.is_entity_type());
         let count = types.clone().count();
         if count > MAX_ENTITY_TYPES {

@@ -6,7 +6,7 @@ use super::membership::Membership;
 use super::peers::Peers;
 use super::usage::{describe_usage, usage_gauges};
 use crate::entity_host::{self, EntityHost};
-use crate::replica::Unready;
+use crate::replica::{Undelivered, Unready};
 use crate::state::Scope;
 use alloc::collections::BTreeSet;
 use alloc::format;
@@ -94,8 +94,9 @@ impl Report<'_> {
             format!(" lost=[{}]", lost.join(","))
         };
         let receiving = self.describe_downloads();
+        let undelivered = self.describe_undelivered();
         format!(
-            "agents={} table={} leads=[{}] follows=[{}] lacking=[{}]{lost}{receiving}{}{}",
+            "agents={} table={} leads=[{}] follows=[{}] lacking=[{}]{lost}{receiving}{undelivered}{}{}",
             self.groups.directory.names().count(),
             self.groups.directory.table.version,
             names(true),
@@ -105,6 +106,27 @@ impl Report<'_> {
                 .describe_removed(&self.groups.directory.table),
             describe_usage(self.groups, MAX_NAMES)
         )
+    }
+
+    /// Returns the messages that each local replica has yet to deliver, with its group's name.
+    fn undelivered(&self) -> impl Iterator<Item = (String, Undelivered)> {
+        self.roles().filter_map(|(group, _)| {
+            let undelivered = self.groups.replicas[group].as_ref()?.undelivered();
+            Some((self.groups.directory.name_of(group), undelivered))
+        })
+    }
+
+    /// Returns the status fields about all those messages, if one of them has waited for a second.
+    fn describe_undelivered(&self) -> String {
+        let all = self
+            .undelivered()
+            .map(|(_, each)| (each.count, each.age.as_micros() / 1_000_000));
+        match all.reduce(|(count, age), each| (count + each.0, age.max(each.1))) {
+            Some((count, seconds @ 1..)) => {
+                format!(" undelivered={count} undelivered-seconds={seconds}")
+            }
+            Some(_) | None => String::new(),
+        }
     }
 
     /// Returns the status field with the progress of arriving snapshots, if there are any.
@@ -140,7 +162,24 @@ impl Report<'_> {
             let handled = self.groups.replicas[group].as_ref()?.state.handled();
             Some((self.groups.directory.name_of(group), handled))
         });
+        let undelivered = |value: fn(Undelivered) -> u64| {
+            self.undelivered()
+                .map(|(name, each)| (name, value(each)))
+                .collect()
+        };
         [
+            NamedGauge {
+                name: "agent_undelivered",
+                help: "Messages to agents and entities that the leader on this server has yet to deliver",
+                label: "agent",
+                values: undelivered(|each| each.count),
+            },
+            NamedGauge {
+                name: "agent_undelivered_seconds",
+                help: "For how long the leader on this server has had the oldest of those messages",
+                label: "agent",
+                values: undelivered(|each| each.age.as_micros() / 1_000_000),
+            },
             NamedGauge {
                 name: "agent_leads",
                 help: "Whether the replica on this server leads (1) or follows (0)",

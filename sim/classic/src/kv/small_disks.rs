@@ -1,6 +1,7 @@
 //! A scenario in which clients fill equal small disks, overwrite and delete everything, and fill
 //! them again. They pipeline requests at all servers, one of which crashes or loses power now and then.
 //! In half of the runs, a store also keeps its changes for watches.
+//! Before all that, other files fill the disks of the idle servers for a while.
 //!
 //! - `disk-space`: No server exits, and growth ends in `full`.
 //! - `usable`: Reads, deletes and new watches are never refused, and overwrites only soon after a fault. The
@@ -31,6 +32,8 @@ use std::collections::{BTreeMap, BTreeSet};
 const NOTE: &str = "small-disks";
 const END: Instant = Instant::from_micros(3_600_000_000);
 const PAUSE: Duration = Duration::from_millis(300);
+/// Long enough for servers to come to rest, and to measure their disks.
+const IDLE: Duration = Duration::from_millis(3_000);
 
 /// Servers whose disks the scenario can fill.
 pub trait Fillable: AnySubject {
@@ -85,7 +88,8 @@ fn scenario_plan<S: Fillable>(seed: u64) -> Option<Plan> {
     if choice.below(20) != 14 {
         return None;
     }
-    let mut plan = Plan::new(seed, 3, END);
+    let hosts = if choice.on("alone").chance(200) { 1 } else { 3 };
+    let mut plan = Plan::new(seed, hosts, END);
     // A server admits all requests of one read, so reads are scaled down too.
     plan.net.read = 4_096;
     let capacity = choice.on("bytes").between(900, 1_500) * 1_000;
@@ -231,6 +235,7 @@ struct Run<'a> {
 
 impl Run<'_> {
     fn check(&mut self) -> Checked {
+        self.fill_while_idle()?;
         let watched = vec![0; self.choice.on("watches").below(2) as usize];
         self.for_each(&watched, Action::Watch)?;
         let (first, stored, deferred) = self.fill()?;
@@ -248,6 +253,24 @@ impl Run<'_> {
             return violated("usable", text);
         }
         self.for_each(&stored, Action::Get)
+    }
+
+    /// Checks that the first write is refused after other files have taken the space of idle servers.
+    fn fill_while_idle(&mut self) -> Checked {
+        self.clients.has_faults = false;
+        self.for_each(&[0], Action::Put)?;
+        self.for_each(&[0], Action::Delete)?;
+        self.clients.wait(IDLE)?;
+        let taken = self
+            .clients
+            .take_space(self.choice.on("left").below(self.largest));
+        self.clients.wait(IDLE)?;
+        if self.send(&[0], |_| Action::Put)? != [false] {
+            return violated("disk-space", "a write was admitted on full disks".into());
+        }
+        self.clients.return_space(&taken);
+        self.clients.has_faults = true;
+        self.clients.wait(IDLE)
     }
 
     fn size(&self, key: u64) -> u64 {

@@ -27,7 +27,7 @@ use super::features::add_features;
 use crate::directive::Directive;
 use crate::feed;
 use crate::generate::{add, add_workload, any_host, dense_faults};
-use crate::grid::{FREE_SPACE, HAS_FEED, HIGH_WATER, HISTORY, QUOTA, SCRUBS, TIMEOUT};
+use crate::grid::{BACKLOG, FREE_SPACE, HAS_FEED, HIGH_WATER, HISTORY, QUOTA, SCRUBS, TIMEOUT};
 use crate::tight_disks::MIN_FREE;
 use crate::{MS, SECOND};
 use chatroom_machine::{Duration, Instant};
@@ -38,6 +38,9 @@ use chatroom_sim::random::Choice;
 
 pub(super) fn generate(seed: u64, profile: Profile) -> Plan {
     let choice = Choice::seed(seed).on("entities");
+    if choice.on(BACKLOG.name).chance(20) {
+        return backlog(seed, choice.on(BACKLOG.name));
+    }
     let mut plan = dense_faults(seed, profile);
     plan.notes.insert("protocol".into(), "entities".into());
     plan.notes.insert("profile".into(), profile.to_string());
@@ -98,6 +101,24 @@ pub(super) fn generate(seed: u64, profile: Profile) -> Plan {
         calls.into_iter().map(Directive::Call).collect(),
     );
     plan.phases.heal = heal;
+    plan
+}
+
+/// Returns a plan that has only the check of a backlog.
+fn backlog(seed: u64, choice: Choice) -> Plan {
+    let hosts = if choice.on("alone").chance(500) { 1 } else { 3 };
+    let mut plan = Plan::new(seed, hosts, Instant::from_micros(600 * SECOND));
+    plan.notes.insert("protocol".into(), "entities".into());
+    (plan.phases.warm_up, plan.phases.trouble, plan.phases.heal) = Default::default();
+    for host in (0..hosts).map(Host) {
+        plan.push(Instant::ZERO, Change::Start(host));
+    }
+    if choice.on("large").chance(200) {
+        BACKLOG.set(&mut plan, choice.on("size").between(20_000, 50_000));
+    } else {
+        BACKLOG.set(&mut plan, 500);
+        QUOTA.set(&mut plan, choice.on("quota").between(20_000, 30_000));
+    }
     plan
 }
 

@@ -9,6 +9,7 @@ use chatroom_sim::observer::{Context, DiskEvent, Ending, Event, Observer, Violat
 use chatroom_sim::plan::{Change, CrashMode, DiskFault, MAX_SAY};
 use chatroom_sim::random::Choice;
 use chatroom_sim::trace::Recorder;
+use chatroom_storage::Disk;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The numbers of the two connections to each server.
@@ -173,6 +174,7 @@ pub(super) struct Clients<'a> {
     capacity: u64,
     choice: Choice,
     attempts: u64,
+    pub(super) has_faults: bool,
     /// The server that is down, and when it starts or the last one did.
     down: Option<Host>,
     start_at: Instant,
@@ -199,6 +201,7 @@ impl<'a> Clients<'a> {
             capacity,
             choice,
             attempts: 0,
+            has_faults: true,
             down: None,
             start_at: Instant::ZERO,
             heartbeat_at: Instant::ZERO,
@@ -208,6 +211,25 @@ impl<'a> Clients<'a> {
     /// Returns whether the servers have had time to recover from the last fault.
     pub(super) fn is_calm(&self) -> bool {
         self.engine.now() >= self.start_at + RECOVERY
+    }
+
+    /// Lets other files take all but `left` bytes of each disk. Returns how many bytes they have taken.
+    pub(super) fn take_space(&mut self, left: u64) -> Vec<u64> {
+        let take = |host| {
+            let mut disk = self.engine.disk(Host(host));
+            let free = disk.free_space().unwrap_or(left);
+            disk.set_free_space(left);
+            free.saturating_sub(left)
+        };
+        (0..self.hosts).map(take).collect()
+    }
+
+    pub(super) fn return_space(&mut self, taken: &[u64]) {
+        for (host, bytes) in (0..).zip(taken) {
+            let mut disk = self.engine.disk(Host(host));
+            let free = disk.free_space().unwrap_or(0);
+            disk.set_free_space(free + bytes);
+        }
     }
 
     fn running(&self) -> Vec<Host> {
@@ -280,7 +302,8 @@ impl<'a> Clients<'a> {
     pub(super) fn send(&mut self, requests: &[Request]) -> Checked<Vec<(Reply, bool)>> {
         let choice = self.choice.on("fault").at(self.attempts);
         let bytes: usize = requests.iter().map(|request| request.size).sum();
-        let has_fault = self.is_calm() && choice.below(2 * self.capacity) < bytes as u64;
+        let has_fault =
+            self.has_faults && self.is_calm() && choice.below(2 * self.capacity) < bytes as u64;
         let delay = Duration::from_millis(choice.on("delay").below(20));
         let mut fault_at = has_fault.then(|| self.engine.now() + delay);
         let deadline = self.engine.now() + DEADLINE;
