@@ -237,7 +237,8 @@ class Report(Command):
     def test_a_failing_seed_is_named_before_it_is_shrunk(self):
         self.write("def act(self, ctx): 1 / 0")
         command = [program(), "test", "app.py", "--seeds", "3..5"]
-        done = subprocess.run(command, cwd=self.folder, env=self.environment, text=True, capture_output=True)
+        done = subprocess.run(
+            command, cwd=self.folder, env=self.environment, text=True, capture_output=True, check=False)
         self.assertIn("progress: shrinking seed 3, which failed no-exception\n", done.stderr)
 
     def test_a_handler_that_is_always_late_fails_once_the_call_timeout_is_known(self):
