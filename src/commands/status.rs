@@ -35,6 +35,7 @@ COLUMNS
     slowest link              its longest round trip, measured when the link came up
     bytes behind              the most data that a peer has yet to deliver to this server
     slots behind              the same for a replicated log, in slots
+    undelivered               how many messages to agents and entities wait, and for how long
     quota                     whether its store or ordered chat is nearly full, or full
     disk                      whether it refuses writes, is low on space, or has maintenance that
                               waits, and how much more space must be free
@@ -64,8 +65,8 @@ JSON
     lacking           its replicas that could not take over from their leaders
     lost              the groups that have lost too many disks
     receiving         the progress of incoming snapshots
-    undelivered       how many messages to agents and entities its leaders have yet to deliver, and
-                      the age of the oldest, once that is a second
+    undelivered       how many messages to agents and entities its leaders have yet to deliver, once
+                      the oldest has waited for a second; `undelivered-seconds` is its age
     removed           the servers that have left the grid
     quota             the shards that are nearly-full (from 80 %) or full (from 99 %)
 

@@ -4,6 +4,7 @@
 mod backpressure;
 mod barrier;
 mod clients;
+mod pacing;
 mod pipeline;
 pub(crate) mod reads;
 mod relay;
@@ -67,6 +68,8 @@ pub(crate) struct RequestTracker {
     busy: usize,
     /// The buckets with unsent requests, for the next [`flush`](Self::flush) to consider.
     pub(crate) unsent: Vec<BucketAddress>,
+    /// The agents with requests that wait for room among those in flight.
+    held_back: BTreeSet<u64>,
     /// The position of the last reply received from each bucket, for deduplication.
     answered: BTreeMap<BucketAddress, Position>,
     /// The total size in bytes of waiting requests, by agent id. Agents without any have no entry.

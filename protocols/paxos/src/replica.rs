@@ -166,8 +166,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         self.consensus.handle_tick(cx.now());
         self.run(cx);
         self.send_checksums(cx, None);
-        // Record the commit index only once the snapshot is durable. If a crash lost a snapshot
-        // from a peer, recovery would mistake the values accepted here for the decided ones.
+        // The commit index must wait until a peer's snapshot is durable. If a crash lost that
+        // snapshot, recovery would mistake the values accepted here for the decided ones.
         if self.snapshots.are_durable() {
             self.journal.record_decisions(cx, self.consensus.frontier());
         }

@@ -102,8 +102,13 @@ impl<'a> BacklogCheck<'a> {
             host: Host(0),
             number: CLIENTS,
         };
-        // A receiver checks its quota only against what it has applied, so the calls come in waves.
-        for _ in 0..5.min(SENDERS - self.called) {
+        // A receiver checks its quota only against what it has applied, so small calls come in waves.
+        let wave = if self.message_size > 1_000 {
+            SENDERS
+        } else {
+            5
+        };
+        for _ in 0..wave.min(SENDERS - self.called) {
             self.called += 1;
             let Self { called, kinds, .. } = self;
             let kind = &kinds[0];

@@ -98,6 +98,9 @@ impl RequestTracker {
             } else if !stream.has_in_flight() {
                 self.unsent.push(address);
             }
+            if self.held_back.contains(&address.agent) {
+                self.unsent.push(address);
+            }
             if let btree_map::Entry::Occupied(mut backlog) = self.backlogs.entry(address.agent) {
                 let before = *backlog.get();
                 *backlog.get_mut() -= length + OVERHEAD;
@@ -196,6 +199,7 @@ impl RequestTracker {
         let replies = requests.into_iter().flat_map(complete).collect();
         self.streams.retain(|address, _| !is_removed(address));
         self.issued.retain(|agent, _| !removed.contains(agent));
+        self.held_back.retain(|agent| !removed.contains(agent));
         self.answered.retain(|address, _| !is_removed(address));
         replies
     }

@@ -15,9 +15,10 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use chatroom_consensus::Attempt;
 use chatroom_machine::{Conn, Instant};
+use core::ops::Range;
 
 /// The size in bytes at which a batch of requests to one key bucket is closed.
-const MAX_BATCH_BYTES: usize = 16 << 10;
+pub(super) const MAX_BATCH_BYTES: usize = 16 << 10;
 /// The initial capacity in bytes of a stream's payload buffer. Growing it from empty would cost
 /// more than handling the requests.
 const INITIAL_CAPACITY: usize = 1_000;
@@ -69,6 +70,20 @@ impl Stream {
     /// Returns whether any waiting request has been sent.
     pub(super) fn has_in_flight(&self) -> bool {
         self.waiting.len() > self.unsent
+    }
+
+    pub(super) fn bytes_in_flight(&self) -> usize {
+        let last = (self.waiting.len() - self.unsent).checked_sub(1);
+        last.map_or(0, |last| {
+            let (offset, length) = self.waiting[last].text;
+            (offset - self.waiting[0].text.0) as usize + length
+        })
+    }
+
+    /// Returns the number and the length of each unsent request.
+    pub(super) fn unsent(&self) -> impl Iterator<Item = (u64, usize)> {
+        let unsent = self.waiting.range(self.waiting.len() - self.unsent..);
+        unsent.map(|waiting| (waiting.request, waiting.text.1))
     }
 
     /// Removes the message of a request, and returns its length.
@@ -171,35 +186,55 @@ impl RequestTracker {
     /// Appends the unsent requests to `envelopes`, except those that are held back for batching.
     pub(crate) fn flush(&mut self, now: Instant, envelopes: &mut Vec<Envelope>) {
         for address in core::mem::take(&mut self.unsent) {
-            let Some(stream) = self.streams.get_mut(&address) else {
-                continue;
-            };
-            let count = stream.unsent;
-            if !stream.has_in_flight() {
-                stream.sent = Attempt::first(now);
-            } else if self.busy >= BATCHING_THRESHOLD && count < FULL_BATCH {
-                continue;
+            let stream = self.streams.get(&address);
+            if let Some(stream) = stream.filter(|stream| !self.is_batching(stream)) {
+                self.send_next(now, address, stream.unsent, envelopes);
             }
-            self.send(address, count, envelopes);
         }
     }
 
-    /// Appends a bucket's last `count` waiting requests to `envelopes`, in batches.
-    pub(super) fn send(
+    pub(super) fn is_batching(&self, stream: &Stream) -> bool {
+        stream.has_in_flight() && self.busy >= BATCHING_THRESHOLD && stream.unsent < FULL_BATCH
+    }
+
+    /// Sends the first `count` of a bucket's unsent requests.
+    pub(super) fn send_next(
         &mut self,
+        now: Instant,
         address: BucketAddress,
         count: usize,
         envelopes: &mut Vec<Envelope>,
     ) {
-        let Some(stream) = self.streams.get_mut(&address) else {
-            return;
-        };
-        stream.unsent = 0;
+        if let Some(stream) = self.streams.get_mut(&address) {
+            if !stream.has_in_flight() {
+                stream.sent = Attempt::first(now);
+            }
+            let first = stream.waiting.len() - stream.unsent;
+            stream.unsent -= count;
+            self.send(address, first..first + count, envelopes);
+        }
+    }
+
+    /// Sends all of a bucket's waiting requests, unless the unsent ones must wait for their turn.
+    pub(super) fn resend(&mut self, address: BucketAddress, envelopes: &mut Vec<Envelope>) {
+        if let Some(stream) = self.streams.get_mut(&address) {
+            if !self.held_back.contains(&address.agent) {
+                stream.unsent = 0;
+            }
+            let count = stream.waiting.len() - stream.unsent;
+            self.send(address, 0..count, envelopes);
+        }
+    }
+
+    /// Appends some of a bucket's waiting requests to `envelopes`, in batches.
+    fn send(&self, address: BucketAddress, range: Range<usize>, envelopes: &mut Vec<Envelope>) {
         let stream = &self.streams[&address];
-        let skip = stream.waiting.len().saturating_sub(count);
-        let before = skip.checked_sub(1).and_then(|at| stream.waiting.get(at));
+        let before = range
+            .start
+            .checked_sub(1)
+            .and_then(|at| stream.waiting.get(at));
         let mut after = before.map_or(0, |waiting| waiting.number);
-        let mut waiting = stream.waiting.range(skip..).peekable();
+        let mut waiting = stream.waiting.range(range).peekable();
         let others = waiting.len().saturating_sub(1);
         let mut more = Vec::with_capacity(MAX_BATCH_BYTES.min(others * OVERHEAD));
         while let Some(first) = waiting.next() {
@@ -247,7 +282,7 @@ impl RequestTracker {
         if let Some(stream) = self.streams.get_mut(&address) {
             stream.sent = Attempt::first(now);
         }
-        self.send(address, usize::MAX, envelopes);
+        self.resend(address, envelopes);
     }
 
     /// Handles a bucket's acknowledgement of this server's requests. It matters only if the bucket
@@ -263,7 +298,7 @@ impl RequestTracker {
             && at.epoch > stream.last.epoch
         {
             stream.last.epoch = at.epoch + 1;
-            self.send(address, usize::MAX, envelopes);
+            self.resend(address, envelopes);
         }
     }
 }

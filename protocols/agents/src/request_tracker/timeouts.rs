@@ -91,7 +91,7 @@ impl RequestTracker {
         }
         if late.is_empty() && stream.sent.is_late(now, RESEND_TIMEOUT) {
             stream.sent.repeat(now);
-            self.send(address, usize::MAX, envelopes);
+            self.resend(address, envelopes);
         }
         let why = availability.timeout_reason();
         let error = Reply::Error(ErrorCode::Uncertain, why.into());

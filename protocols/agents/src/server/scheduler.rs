@@ -29,7 +29,12 @@ impl Agents {
             self.dispatch(cx);
             if !self.tracker.unsent.is_empty() {
                 let mut envelopes = Vec::new();
-                self.tracker.flush(cx.now(), &mut envelopes);
+                if self.groups.paces(cx) {
+                    let group_of = |address| self.groups.directory.home_of(address);
+                    self.tracker.flush_paced(cx.now(), group_of, &mut envelopes);
+                } else {
+                    self.tracker.flush(cx.now(), &mut envelopes);
+                }
                 self.groups
                     .envelopes
                     .extend(envelopes.into_iter().map(|envelope| (0, envelope)));

@@ -335,6 +335,18 @@ fn deferred_replies_keep_their_order_however_many_there_are() {
 }
 
 #[test]
+fn a_malformed_frame_behind_large_replies_ends_the_connection() {
+    let mut grid = Grid::new(1, &[spec("store", "kv", &[0])]);
+    let put = format!("put big {}\n", "x".repeat(2_000));
+    assert_eq!(grid.ask(0, &put, 3_000), ["ok"]);
+    for reads in 1..300 {
+        let client = grid.connect(0, &format!("5-codes{}\n", "7-get big".repeat(reads)));
+        grid.run(1_000);
+        assert!(!grid.clients.contains_key(&client), "after {reads} reads");
+    }
+}
+
+#[test]
 fn a_long_poll_has_no_time_limit() {
     let mut grid = Grid::with_puppet();
     let client = grid.connect(0, "after 100000 news\n");

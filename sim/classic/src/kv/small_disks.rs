@@ -32,8 +32,10 @@ use std::collections::{BTreeMap, BTreeSet};
 const NOTE: &str = "small-disks";
 const END: Instant = Instant::from_micros(3_600_000_000);
 const PAUSE: Duration = Duration::from_millis(300);
-/// Long enough for servers to come to rest, and to measure their disks.
-const IDLE: Duration = Duration::from_millis(3_000);
+/// Long enough for servers to spread their leaders, after which idle ones write nothing.
+const SETTLING: Duration = Duration::from_millis(6_000);
+/// Long enough for servers to measure their disks.
+const IDLE: Duration = Duration::from_millis(2_500);
 
 /// Servers whose disks the scenario can fill.
 pub trait Fillable: AnySubject {
@@ -260,7 +262,7 @@ impl Run<'_> {
         self.clients.has_faults = false;
         self.for_each(&[0], Action::Put)?;
         self.for_each(&[0], Action::Delete)?;
-        self.clients.wait(IDLE)?;
+        self.clients.wait(SETTLING)?;
         let taken = self
             .clients
             .take_space(self.choice.on("left").below(self.largest));
