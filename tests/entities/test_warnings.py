@@ -211,6 +211,25 @@ class Warnings(unittest.TestCase):
         self.expect(["value-replaced:Cart.total"], CARD, seeds=1)
         self.expect(["validation-dropped:Cart.total"], new, old=CARD)
 
+    @unittest.skipUnless(find_spec("pydantic"), "pydantic is not installed")
+    def test_advice_on_values_is_shown_and_fails_nothing(self) -> None:
+        shop = textwrap.dedent("""
+            from collections.abc import Iterable
+            import chatroom.testing, pydantic
+            class Order(pydantic.BaseModel):
+                lines: Iterable[int]
+                @pydantic.model_validator(mode="after")
+                def check(self): return self
+            @chatroom.entity
+            class Till:
+                def total(self, ctx, order: Order) -> int:
+                    return sum(order.lines) + sum(order.lines)
+            chatroom.testing.workload(lambda client: client.get(Till, "a").total(Order(lines=[1])))
+        """)
+        said = self.run_test(shop, seeds=1, status=0)
+        self.assertIn("note: the entity type Till validates Order again", said)
+        self.assertRegex(said, r"note: .*\.py:\d+: an Iterable field skips")
+
     def test_an_acceptance_is_for_one_subject_and_a_useless_one_is_reported(self) -> None:
         new = LAMP.replace("uses", "hours")
         said = self.run_test(new, "--accept=renamed-field:Lamp.use", old=LAMP, status=1)

@@ -110,7 +110,7 @@ def main() -> None:
         greeting = _greeting(code, version)
     except Exception as error:  # noqa: BLE001 (the application's file may raise anything)
         sys.exit(format_failure(error, sys.argv[0]))
-    sys.stderr.writelines(f"{note}\n" for note in notes(code))
+    sys.stderr.writelines(f"note: {note}\n" for note in notes(code))
     if mode == "test":
         simulated.serve(supervisor, code, greeting, file)
         return

@@ -89,6 +89,10 @@ class Loading(unittest.TestCase):
             class Box:
                 parts: list[Plain] = []
 
+            @chatroom.entity
+            class Till:
+                def refund(self, ctx, card: Card): ...
+
             @chatroom.task
             def pay(task, card: Card): ...
             """})
@@ -96,7 +100,7 @@ class Loading(unittest.TestCase):
             self.start("main.py")
         self.assertIn("manifest", self.ask())
         notes = re.findall("note: the (.*) validates Card", (self.folder / "log").read_text())
-        self.assertEqual(notes, ["entity type Wallet", "task pay"])
+        self.assertEqual(notes, ["entity type Wallet", "entity type Till", "task pay"])
 
     def test_a_neighbour_that_imports_the_application_by_its_full_name_gets_the_same_classes(self):
         main = "from shop import parts\nclass Coin: ...\ndef price(): return parts.coin() is Coin" + TILL

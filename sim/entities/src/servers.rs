@@ -109,7 +109,7 @@ const EXPECTED: [&str; 31] = [
     "went on with a schedule",
 ];
 
-/// The notes that these plans may have. docs/reference/plans.md explains them.
+/// The notes that these plans may have. docs/reference/plans.md explains those for users.
 const NOTES: [&str; 20] = [
     "backlog",
     "dates",

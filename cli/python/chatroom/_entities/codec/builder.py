@@ -25,7 +25,7 @@ from .models import Model
 from .records import Dataclass, ExactDataclass, NamedTuple, Record, TypedDict
 from .scalars import NONE, SCALARS, STRING, Choice, Flags, Number
 from .texts import text_codec
-from .unions import Union
+from .unions import ChosenByPydantic, Union
 
 # How many levels of a parser's result get their types. An alias may contain itself.
 _PARSED_DEPTH = 4
@@ -265,7 +265,10 @@ class Builder:
         if kind is Literal:
             return Choice(arguments)
         if kind in hints.UNIONS:
-            return Union([self.codec(member) for member in arguments], lambda: self.has_checks)
+            models = len(self._models)
+            union = Union([self.codec(member) for member in arguments], lambda: self.has_checks)
+            has_choice = self._role is Role.INPUT and len(self._models) > models + 1
+            return self._chosen(union, hint, is_tagged=False) if has_choice else union
         if hints.is_alias(kind):
             return self._alias(hint)
         if isinstance(kind, type) and (codec := self._container(kind, arguments) or self._class(hint, kind)):
@@ -295,7 +298,9 @@ class Builder:
             return codec
         self.has_checks = True
         # A discriminator needs the fields of its alternatives.
-        is_tagged = any(hasattr(item, "discriminator") and item.discriminator for item in checks)
+        is_tagged = any(getattr(item, "discriminator", None) for item in checks)
+        if isinstance(codec, Union) and not self._is_exact and (choosers := list(filter(_chooses, checks))):
+            codec = self._chosen(codec, Annotated[(plain, *choosers)], is_tagged=is_tagged)
         # What such a validator hands to pydantic has not been through the codecs of the parts.
         is_parsed = any(is_parser(item) or type(item).__name__ == "WrapValidator" for item in checks)
         is_exact = self._checks is Checks.CONSTRAINTS
@@ -306,6 +311,13 @@ class Builder:
         if self._checks is Checks.PASSED and not self._is_validated_later:
             return self._passed(hint, codec, metadata) if self._is_exact or any(map(is_converter, metadata)) else codec
         return codec
+
+    def _chosen(self, union: Union, hint: Any, *, is_tagged: bool) -> Codec:
+        try:
+            return ChosenByPydantic(union, self._model(hint), is_tagged=is_tagged)
+        except TypeError:
+            # Pydantic does not know every type that has a codec.
+            return union
 
     def _select(self, metadata: tuple[Any, ...]) -> tuple[Builder, list[Any]]:
         """Returns the builder for the type in an `Annotated`, and the items that apply to it."""
@@ -485,6 +497,12 @@ def _extra_of(model: type) -> Any:
         if hint is not None and not base.__module__.startswith("pydantic."):
             return hints.evaluate(hint, base.__module__)
     return dict[str, Any]
+
+
+def _chooses(item: object) -> bool:
+    """Returns whether an item of `Annotated` tells pydantic how to choose the member of a union."""
+    has_mode = any(hasattr(part, "union_mode") for part in getattr(item, "metadata", ()))
+    return has_mode or bool(getattr(item, "discriminator", None))
 
 
 def _has_class(hint: Any) -> bool:

@@ -15,6 +15,8 @@ _Loop = Optional[Iterator[Any]]
 
 # These loop over the field only because it is a list, and would leave pydantic's iterator alone.
 _WRITERS = frozenset(["chatroom", "dataclasses", "json", "pprint"])
+# `chatroom test` replaces this, to repeat each warning as a note in its report.
+note: Callable[[str], object] = lambda _: None  # noqa: E731
 _IS_STORED = ContextVar("chatroom.is_stored", default=False)
 
 
@@ -122,4 +124,5 @@ def _warn(path: str, line: int, text: str) -> None:
     # This is no named warning, which would fail the tests of a program that means to read in pieces.
     import logging
 
-    logging.getLogger("chatroom").warning("warning: %s:%d: an Iterable field %s", path, line, text)
+    logging.getLogger("chatroom").warning("warning: %s", text := f"{path}:{line}: an Iterable field {text}")
+    note(text)

@@ -156,7 +156,13 @@ class Union(Codec):
 
     def _best_fit(self, data: Any, is_strict: bool) -> _Fit:
         members = self._members
-        if not self._is_optional and trust.current() is not trust.NONE and self._has_checks():
+        if is_strict and self._branches(data) and self._has_checks():
+            # A model ignores the fields that it does not know, so the first member that fits may lose some.
+            with contextlib.suppress(Mismatch):
+                if not (best := self._choose(data, is_strict=False)).unknown:
+                    return best
+                members = sorted(members, key=lambda member: member is not best.member)
+        elif not self._is_optional and trust.current() is not trust.NONE and self._has_checks():
             # Only their checks may tell the alternatives apart.
             with contextlib.suppress(Mismatch):
                 members = [trust.run(trust.NONE, self._choose, data, is_strict).member]
@@ -188,3 +194,23 @@ class Union(Codec):
                 if len(named) == 1 and sum(key in tag for tag, _ in tags) > 1:
                     return _copy(named[0])
         return _copy(nested[0]) if len(nested) == 1 else expected(self.name, found)
+
+
+class ChosenByPydantic(Union):
+    """A union of models in a parameter. `whole` reads it as pydantic reads a model's field."""
+
+    def __init__(self, union: Union, whole: Codec, *, is_tagged: bool) -> None:
+        super().__init__(union._declared, union._has_checks)
+        self._whole, self._is_tagged = whole, is_tagged
+
+    def decode(self, data: Any, unknown: Unknown) -> Any:
+        try:
+            if hasattr(type(value := self._whole.decode(data, unknown)), "model_fields"):
+                return value
+        except Mismatch as error:
+            # The members' own errors are more precise, but say nothing of a missing tag.
+            value = super().decode(data, unknown)
+            if self._is_tagged and error.__cause__ is None:
+                raise
+            return value
+        return super().decode(data, unknown)

@@ -33,7 +33,8 @@ impl Summary {
         if coverage.is_some_and(|coverage| coverage.invariants.is_empty()) {
             notes.push("found no invariant, so only the built-in properties were checked".into());
         }
-        notes.extend(self.notes.iter().cloned());
+        let advice = coverage.iter().flat_map(|coverage| &coverage.notes);
+        notes.extend(self.notes.iter().chain(advice).cloned());
         // Other seeds or options may still need it, so this is no warning.
         let warnings = self.all_warnings();
         for acceptance in &self.acceptances {
