@@ -16,9 +16,9 @@ from pathlib import Path
 
 from .._entities import batch, no_io, protocol, run, wire
 from .._entities import task as tasks
-from .._entities.application import format_failure
+from .._entities.application import format_failure, notes
 from .._entities.background_tasks import Cancellation
-from .._entities.codec import changes, marks
+from .._entities.codec import changes, items, marks
 from .._entities.host import Code, Host
 from .._entities.manifest import manifest
 from .._entities.process import exit_if_forked, exit_now
@@ -153,7 +153,8 @@ def _answer_all(new: Version, simulator: _Simulator) -> None:
     outside = Outside(new, old)
     new.activate()
     _check_declarations(new)
-    warnings = Warnings([*outside.warnings, *_unloaded_files(new, old)])
+    warnings = Warnings([*outside.warnings, *_unloaded_files(new, old)], notes(new.code))
+    items.note = lambda text: warnings.notes.update([text] if Version.active is new else [])
     current = _Run(new, old, simulator, "0", outside, warnings, is_rehearsal=is_rehearsal)
     suites = [new.suite] if old is None else [new.suite, old.suite]
     CONNECTIONS.are_shared = any(suite.declarations for suite in suites)
