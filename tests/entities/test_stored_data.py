@@ -2,6 +2,7 @@
 
 import re
 import subprocess
+import time
 import unittest
 from importlib.util import find_spec
 
@@ -138,3 +139,104 @@ class Rehearsal(unittest.TestCase):
         uncalled = {"handler-never-succeeds:Patient.admit"}
         self.assertEqual(self.warnings("--from=app.backup", more=ONLY_RINGS), uncalled)
         self.assertEqual(self.warnings("--old=app.py", more=ONLY_RINGS), {*uncalled, "task-never-succeeds:post"})
+
+
+LIBRARY = """\
+import time
+from dataclasses import dataclass
+
+import chatroom
+from chatroom import testing
+
+@dataclass
+class Book:
+    number: int
+
+def is_listed(number: int) -> bool:
+    return True
+
+def upgrade(item: dict, version: int) -> dict:
+    # upgrade
+    return item
+
+@chatroom.entity
+class Shelf:
+    days: int = 0
+    books: chatroom.Map[Book] = chatroom.Map()
+
+    def fill(self, ctx) -> None:
+        self.books.update({str(number): Book(number) for number in range(3)})
+        ctx.after(86400).dust()
+
+    @chatroom.internal
+    def dust(self, ctx) -> None:
+        # dust
+        self.days += 1
+        if self.days < 25:
+            ctx.after(86400).dust()
+
+    @chatroom.query
+    def age(self, ctx) -> int:
+        return self.days
+
+testing.workload(lambda client: client.get(Shelf, "a").age())
+"""
+
+
+class UnchangedItems(unittest.TestCase):
+    """Timers change each shelf 25 times, and no call reads a book."""
+
+    app: App
+
+    @classmethod
+    def setUpClass(cls) -> None:
+        app = cls.app = App(cls, LIBRARY)
+        for key in "ab":
+            app.chatroom("entity", "call", "Shelf", key, "fill").check_returncode()
+        app.chatroom("backup", "app.backup").check_returncode()
+        app.stop()
+
+    def start(self, more: str = "", **added: str) -> subprocess.Popen[str]:
+        code = LIBRARY.replace("Map()", "Map(version=2, upgrade=upgrade)") + more
+        for name, line in added.items():
+            code = code.replace(f"# {name}", line)
+        (self.app.folder / "new.py").write_text(code)
+        return subprocess.Popen(
+            [program(), "test", "new.py", "--from=app.backup", "--seeds=1", "--jobs=1", "--no-capture"],
+            cwd=self.app.folder, text=True, env={**ENVIRONMENT, "COLUMNS": "1000"}, stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT)
+
+    def rehearse(self, more: str = "", **added: str) -> str:
+        with self.start(more, **added) as process:
+            self.addCleanup(process.kill)
+            return process.communicate(timeout=4 * TIMEOUT)[0]
+
+    def test_they_are_not_decoded_again_after_each_call(self) -> None:
+        invariant = "@testing.invariant(Shelf)\ndef is_full(shelf):\n    print('checked')\n    assert len(shelf.books) == 3"
+        said = self.rehearse(invariant, upgrade="print('decoded', item['number'])")
+        self.assertIn("no violation", said)
+        self.assertGreater(said.count("checked\n"), 50)
+        self.assertIn(said.count("decoded 0\n"), range(1, 25))
+
+    def test_each_invariant_gets_its_own_values(self) -> None:
+        invariant = "def takes(shelf):\n    shelf.books['1'].number += 1\n    assert shelf.books['1'].number == 2\n"
+        self.assertIn("no violation", self.rehearse(f"@testing.invariant(Shelf)\n{invariant}" * 2))
+
+    def test_one_that_becomes_unreadable_with_time_is_found(self) -> None:
+        said = self.rehearse(upgrade=f"assert time.time() < {time.time() + 10 * 86400}, 'expired'")
+        self.assertRegex(said, "violates servable: .* is unreadable: .*expired")
+
+    def test_one_that_a_mock_makes_unreadable_is_found(self) -> None:
+        mock = (
+            "@testing.mock('new.is_listed')\nclass Catalog:\n    is_open = True\n"
+            "    def __call__(self, number):\n        self.is_open &= number >= 0\n        return self.is_open"
+        )
+        said = self.rehearse(mock, upgrade="assert is_listed(0), 'withdrawn'", dust="is_listed(5 - self.days)")
+        self.assertRegex(said, "violates servable: .* is unreadable: .*withdrawn")
+
+    def test_the_progress_counts_each_entity(self) -> None:
+        with self.start("SEEN = set()", dust="while SEEN.add(ctx.key) or len(SEEN) == 2: pass") as process:
+            assert process.stdout is not None
+            line = next((line for line in process.stdout if line.startswith("progress: checking")), "")
+            process.terminate()
+        self.assertIn("entities, 1 of 2", line)

@@ -211,17 +211,16 @@ impl Search<'_> {
         if self.old.is_some() {
             test.check_owns(backup)?;
         }
-        let report = |done: usize, all: usize| {
-            self.progress.set(
-                "checking the backup's entities",
-                Some((done as u64, all as u64)),
-            );
-        };
-        report(0, backup.len());
         // A million calls would bury what the seeds print.
         test.survey(backup, &|done, all| {
             capture.take();
-            report(done, all);
+            if done < all {
+                let count = Some((done as u64, all as u64));
+                self.progress.set("checking the backup's entities", count);
+            } else {
+                self.progress
+                    .set("trying the workloads on the backup", None);
+            }
         })?;
         capture.take();
         Ok(())

@@ -20,6 +20,7 @@ from .codec.items import reading_stored
 from .codec.modes import loader_for
 from .defaults import closure, is_constant
 from .hints import of_class, of_function, unalias
+from .maps import MayDefer
 from .results import Result
 from .signature import Signature
 from .wire import Mismatch
@@ -432,7 +433,9 @@ class EntityType:
             raise AttributeError(f"{self.name}.{name} {problem}: expected {' or '.join(known)}")
         return handler
 
-    def load(self, state: str, unknown: Unknown = None, *, has_items: bool = False) -> Any:
+    def load(
+        self, state: str, unknown: Unknown = None, *, has_items: bool = False, may_defer: MayDefer | None = None
+    ) -> Any:
         """Returns an instance for a state's JSON, which is empty for a new entity.
 
         With `has_items`, a test has added the items of the maps, each as it is stored.
@@ -445,7 +448,7 @@ class EntityType:
             data = self.upgraded(data, is_exact=is_exact)
         items = {}
         for name, codec in self.maps.items():
-            items[name] = maps.load(self.name, name, codec, data.pop(name, {}), is_exact and not has_items)
+            items[name] = maps.load(self.name, name, codec, data.pop(name, {}), is_exact and not has_items, may_defer)
         try:
             table = {} if unknown is None else unknown
             decode = self._modes.reader(is_exact).decode

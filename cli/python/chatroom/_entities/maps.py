@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextvars
+import functools
 import itertools
 import re
 from bisect import bisect_right
@@ -17,6 +19,8 @@ from .wire import Mismatch
 
 V = TypeVar("V")
 Upgrade = Callable[[Any, int], Any]
+# Takes the codec, the key and the data of an item, and tells whether decoding it can wait until it is used.
+MayDefer = Callable[[Codec, str, Any], bool]
 
 # An item above version 1 is stored as `[_MARK, version, value]`. A field in the value would not do: that need not be
 # an object, and code that knows of no versions would take it for one of its own.
@@ -90,6 +94,10 @@ def _has_version(data: object) -> bool:
     return type(data) is list and len(data) == 3 and data[0] == _MARK
 
 
+class _Deferred(functools.partial[Any]):
+    """Takes the place of a value that is decoded on its first use."""
+
+
 class Map(MutableMapping[str, V]):
     """An entity field that can hold millions of items: `notes: chatroom.Map[str] = chatroom.Map()`.
 
@@ -155,6 +163,8 @@ class Map(MutableMapping[str, V]):
         if not self.__contains__(key):
             raise KeyError(key)
         if key in self._assigned:
+            if isinstance(deferred := self._assigned[key], _Deferred):
+                self._assigned[key] = contextvars.Context().run(deferred)
             return self._assigned[key]
         if key in self._read:
             return self._read[key]
@@ -175,12 +185,15 @@ class Map(MutableMapping[str, V]):
     def __setitem__(self, key: str, value: V) -> None:
         self._check_change()
         text = self._encode(wire.name(key, f"a key of {self._place}"), value, self._unknown)
+        self._assign(key, value)
+        self._touched[key] = text if type(value) in _IMMUTABLE else None
+
+    def _assign(self, key: str, value: V) -> None:
         self._before_change(key)
         if key not in self._assigned:
             self._order.add(key)
             self._note_move(key)
         self._assigned[key] = value
-        self._touched[key] = text if type(value) in _IMMUTABLE else None
 
     def __delitem__(self, key: str) -> None:
         self._check_change()
@@ -342,19 +355,25 @@ class Map(MutableMapping[str, V]):
         return text != self._encode(key, self._decode(key, unknown)[0], unknown)
 
 
-def load(owner: str, name: str, codec: Versioned, data: object, is_exact: bool) -> Map[Any]:
+def load(owner: str, name: str, codec: Versioned, data: object, is_exact: bool, may_defer: MayDefer | None) -> Map[Any]:
     """Returns a field's map, into which the items that a state has under its name are moved. It may be exact."""
     items: Map[Any] = Map()
     items._name, items._place, items._codec = name, f"{owner}.{name}", codec
     items._loads = codec.modes.loads
     if not isinstance(data, (dict, Mapping)):
         raise wire.expected("an object", data, items._place)
-    for key, item in data.items():
+
+    def read(key: str, item: Any) -> Any:
         try:
-            value = trust.run(trust.STORED, codec.read, item, items._unknown, codec.modes.is_exact(item) or is_exact)
+            return trust.run(trust.STORED, codec.read, item, items._unknown, codec.modes.is_exact(item) or is_exact)
         except Mismatch as error:
             raise error.within(f"{items._place}[{key!r}]") from None
-        items[key] = value
+
+    for key, item in data.items():
+        if may_defer is not None and may_defer(codec, key, item):
+            items._assign(key, _Deferred(read, key, item))
+        else:
+            items[key] = read(key, item)
     return items
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import collections
+import contextlib
 import contextvars
 import inspect
 import json
@@ -20,7 +21,7 @@ from ._outside import Outside
 from ._renames import Renames
 from ._services import TRAFFIC
 from ._session import SESSIONS
-from ._stored import write_back
+from ._stored import CheckedItems, write_back
 from ._suite import Function
 from ._versions import Version
 from ._warnings import Warnings
@@ -41,6 +42,7 @@ class Invariants:
         self._old = old
         self._is_rehearsal = is_rehearsal
         self._renames = Renames(old)
+        self._items = CheckedItems()
         self._evaluations: collections.Counter[Function] = collections.Counter()
 
     def check_entity(self, type_name: str, key: str, state: str) -> str:
@@ -51,10 +53,12 @@ class Invariants:
             return TRAFFIC.attempt.report(version.suite.accepted) if type_name == _NO_TYPE else "holds"
         unknown: Unknown = {}
         failure = "is unreadable"
+        may_defer = self._items.has_passed
         try:
-            instance = read_state(kind, state, unknown)
-            failure = "can't be stored again"
-            generated = write_back(kind, state, instance, unknown) if self._is_rehearsal else []
+            with self._items.checking() if kind.maps else contextlib.nullcontext() as noting:
+                instance = read_state(kind, state, unknown, noting)
+                failure = "can't be stored again"
+                generated = write_back(kind, state, instance, unknown, may_defer) if self._is_rehearsal else []
         except BaseException as error:  # noqa: BLE001 (the application's `upgrade` may raise anything)
             name = "no-network" if isinstance(error, NetworkUse) else "servable"
             return violated(name, f"the state of {type_name}({key!r}) {failure}: {explain(error)}")
@@ -65,7 +69,7 @@ class Invariants:
             if name == type_name:
                 self._evaluations[function] += 1
                 if instance is None:
-                    instance = read_state(kind, state)
+                    instance = read_state(kind, state, None, may_defer)
                 if (problem := _evaluate(function, *(instance, key)[:count])) is not None:
                     return violated(function.__name__, problem)
                 # An invariant may have changed it.

@@ -133,6 +133,11 @@ def seed(text: str) -> None:
     _ENTROPY.seed(random.getrandbits(64))
 
 
+def fingerprint() -> object:
+    """Returns a value that changes whenever code reads a clock or draws a random number."""
+    return CLOCK.elapsed, random.getstate(), _ENTROPY.getstate()
+
+
 def isolate() -> None:
     """Replaces the clocks and the entropy, and blocks the network, for the rest of the process's life."""
     seed("import")

@@ -72,6 +72,8 @@ class Traffic:
     def __init__(self) -> None:
         self.activity = Activity.TESTS
         self.has_two_versions = False
+        # How often a mock was called while a test read or wrote stored data.
+        self.calls_by_readers = 0
         # The mocks that the tests have used since this was cleared.
         self.inspected: set[Service] = set()
         # Each watched object by its id, with its service, and whether its methods are requests.
@@ -184,6 +186,7 @@ class Service:
                 self.calls = self.calls or 1
             return function(*args, **kwargs) if owner is None else function(owner, *args, **kwargs)
         if activity is Activity.READING:
+            TRAFFIC.calls_by_readers += 1
             with contextlib.suppress(Exception):
                 owner = copy.deepcopy(owner)
         elif is_request:

@@ -2,37 +2,79 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
+import pickle
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from datetime import timedelta
 from typing import Any
 
 from .._entities import protocol, wire
-from .._entities.codec import Unknown, changes, difference
+from .._entities.codec import Codec, Unknown, changes, difference
 from .._entities.codec.parts import layout_of
 from .._entities.codec.scalars import SCALARS
 from .._entities.definition import EntityType
+from .._entities.maps import MayDefer
 from .._entities.signature import Signature
 from .._entities.warning import NamedWarning
-from ._isolation import CLOCK, NetworkUse
+from ._isolation import CLOCK, NetworkUse, fingerprint
+from ._services import TRAFFIC
 from ._world import inspecting, read_state
 
 # The second reader's clock is ahead in every unit, since a default such as `date.today` is constant all day.
 _LATER = timedelta(days=400, hours=1, minutes=1, seconds=1).total_seconds()
 
 
-def write_back(kind: EntityType, state: str, instance: object, unknown: Unknown) -> list[NamedWarning]:
+class CheckedItems:
+    """The items of maps that have passed in this run. A call changes few items, and the others would pass again."""
+
+    def __init__(self) -> None:
+        self._passed: set[object] = set()
+
+    def has_passed(self, codec: Codec, key: str, data: Any) -> bool:
+        return _identity(codec, key, data) in self._passed
+
+    @contextlib.contextmanager
+    def checking(self) -> Iterator[MayDefer]:
+        """Yields a `has_passed` that notes the items it is asked about.
+
+        They pass when the block ends, unless it has raised, or has depended on the time, on chance or on a mock.
+        """
+        items = set()
+
+        def has_passed(codec: Codec, key: str, data: Any) -> bool:
+            items.add(item := _identity(codec, key, data))
+            return item in self._passed
+
+        before = fingerprint(), TRAFFIC.calls_by_readers
+        yield has_passed
+        if before == (fingerprint(), TRAFFIC.calls_by_readers) and not TRAFFIC.has_unwatched:
+            self._passed |= items
+
+
+def _identity(codec: Codec, key: str, data: Any) -> object:
+    # Unlike JSON, a pickle keeps both the marks and all digits of a decimal.
+    return codec, key, pickle.dumps(data)
+
+
+def write_back(
+    kind: EntityType, state: str, instance: object, unknown: Unknown, may_defer: MayDefer
+) -> list[NamedWarning]:
     """Writes a state that was just read, as a call would, and reads it again. Raises if either fails."""
     written = inspecting(_dump, kind, instance, unknown)
     if written == state:
         return []
 
+    def decoded(entity: object) -> dict[str, Any]:
+        values = vars(entity)
+        return values | {name: {key: values[name][key] for key in values[name]._touched} for name in kind.maps}
+
     def read(text: str) -> dict[str, Any]:
-        return dict(vars(read_state(kind, text)))
+        return decoded(read_state(kind, text, None, may_defer))
 
     reread = read(written)
-    fields = _varying(vars(instance), read, state)
+    fields = _varying(decoded(instance), read, state)
     if fields:
         # What a validator computes anew at each read is no default: storing it does not make it stable.
         fields -= _varying(reread, read, written)
@@ -68,7 +110,7 @@ def check_task(name: str, signature: Signature, arguments: str) -> list[NamedWar
 
 
 def _dump(kind: EntityType, instance: object, unknown: Unknown) -> str:
-    """Returns a state with the items of its maps, spelled as the simulator spells it."""
+    """Returns a state with the items of its maps that were not deferred, spelled as the simulator spells it."""
     state = kind.dump(instance, unknown)
     if not kind.maps:
         return state

@@ -10,6 +10,7 @@ from typing import Any, TypeVar, cast
 
 from .._entities.codec import Unknown, marks
 from .._entities.definition import EntityType, Handler, type_of
+from .._entities.maps import MayDefer
 from .._entities.protocol import CLIENT, INVALID, NOT_FOUND, OK
 from .._entities.wire import Mismatch, expected
 from ._services import TRAFFIC, Activity
@@ -152,9 +153,9 @@ class World(Snapshot):
         return cast(T, instance)
 
 
-def read_state(kind: EntityType, state: str, unknown: Unknown = None) -> Any:
+def read_state(kind: EntityType, state: str, unknown: Unknown = None, may_defer: MayDefer | None = None) -> Any:
     """Reads a state as a call would."""
-    return inspecting(kind.load, state, unknown, has_items=True)
+    return inspecting(kind.load, state, unknown, has_items=True, may_defer=may_defer)
 
 
 def inspecting(convert: Callable[..., T], *args: Any, **kwargs: Any) -> T:

@@ -28,6 +28,8 @@ pub struct Backup {
     outline: Outline,
     with_work: OnceLock<Vec<Address>>,
     next_batch: AtomicUsize,
+    /// How many entities all threads have surveyed.
+    done: Mutex<usize>,
     merger: Mutex<Merger>,
     survey: OnceLock<Result<Survey, String>>,
 }
@@ -90,6 +92,7 @@ impl Backup {
             entities,
             with_work: OnceLock::new(),
             next_batch: AtomicUsize::new(0),
+            done: Mutex::default(),
             merger: Mutex::default(),
             survey: OnceLock::new(),
         })
@@ -196,6 +199,13 @@ impl Backup {
         test: &mut ApplicationTest,
         progress: &dyn Fn(usize, usize),
     ) -> io::Result<()> {
+        // The lock keeps one thread from reporting an older count after another's.
+        let advance = |count| {
+            let mut done = self.done.lock().expect("reporting does not panic");
+            *done += count;
+            progress(*done, self.count);
+        };
+        advance(0);
         let mut entities = self.entities.iter();
         let mut position = 0;
         loop {
@@ -210,13 +220,12 @@ impl Backup {
                 .take(BATCH)
                 .collect();
             position = start + own.len();
-            let findings = Surveyor::new(&mut test.worker, self, test.horizon).examine(&own)?;
+            let mut surveyor = Surveyor::new(&mut test.worker, self, test.horizon);
+            let findings = surveyor.examine(&own, &|| advance(1))?;
             let mut merger = self.merger.lock().expect("merging does not panic");
             let sum = merger.add(batch, findings, self.count);
-            let done = self.count.min(merger.merged * BATCH);
             let has_ended = merger.has_ended;
             drop(merger);
-            progress(done, self.count);
             if let Some(mut findings) = sum {
                 let samples = Samples::choose(std::mem::take(&mut findings.feature_counts));
                 let calls = test.workload_calls()?;

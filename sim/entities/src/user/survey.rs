@@ -112,7 +112,12 @@ impl<'a> Surveyor<'a> {
     }
 
     /// Surveys some entities. What the worker has done before matters only if they share files.
-    pub(super) fn examine(&mut self, entities: &[SavedEntity<'a>]) -> io::Result<Findings> {
+    /// `on_done` is called after each entity.
+    pub(super) fn examine(
+        &mut self,
+        entities: &[SavedEntity<'a>],
+        on_done: &dyn Fn(),
+    ) -> io::Result<Findings> {
         self.worker.reset_keeping_files(0)?;
         let failures = self.check_states(Code::New, entities)?;
         let failed = entities
@@ -143,6 +148,7 @@ impl<'a> Surveyor<'a> {
                 }
                 (None, None) => self.examine_homeless(entity, &work),
             }
+            on_done();
         }
         Ok(std::mem::take(&mut self.findings))
     }
