@@ -106,6 +106,7 @@ class Invariants:
         summary = {
             "invariants": [(function.__name__, self._evaluations[function]) for function in declared],
             "warnings": [warning.encode() for warning in self._warnings.all() + SESSIONS.warnings()],
+            "notes": sorted(self._warnings.notes),
             "set_aside": set_aside,
             "handlers": [*handlers, *(f"task {name}" for name in version.code.tasks)],
             "mocks": self._outside.usage(),
