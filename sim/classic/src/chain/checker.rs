@@ -440,6 +440,12 @@ impl LineObserver<Server> for Judge {
                 event: NodeEvent::Protocol(event),
                 ..
             } => return self.emitted(context.step, context.now, who.host, event),
+            // Its peers may see its links close before its process ends.
+            Event::Emitted {
+                who,
+                event: NodeEvent::Ending,
+                ..
+            } => self.replicas.entry(who.host).or_default().is_complete = false,
             Event::Started { who } => {
                 self.replicas.insert(who.host, Replica::default());
                 self.unanswered.retain(|client, _| client.host != who.host);
