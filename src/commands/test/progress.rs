@@ -50,7 +50,10 @@ impl Progress {
     /// Says what is being done, and shows it at once, so that it survives an interruption.
     pub(super) fn announce(&self, activity: &str) {
         self.set(activity, None);
-        self.make_way(|| print_error(format!("progress: {activity}\n").as_bytes()));
+        // Python's `simulate` shows nothing before the end, and its message must begin with the verdict.
+        if !super::is_under_simulate() {
+            self.make_way(|| print_error(format!("progress: {activity}\n").as_bytes()));
+        }
     }
 
     /// Leaves the terminal to a debugger from now on.
