@@ -8,7 +8,7 @@ import itertools
 import json
 import random
 import unittest
-from typing import Annotated, Literal, Optional, Union
+from typing import Annotated, Any, Literal, Optional, Union
 
 import chatroom
 
@@ -123,6 +123,40 @@ class Unions(unittest.TestCase):
                     self.assertEqual({way: repr(seen[way]) for way in ways}, dict.fromkeys(ways, repr(value)))
                     arrived += 1
         self.assertGreater(arrived, 4 * refused)
+
+    def test_unions_of_other_shapes(self):
+        class Text(BaseModel):
+            x: str
+
+        class Tagged(BaseModel):
+            kind: Literal["new"] = "new"
+            size: int
+
+        class Other(BaseModel):
+            kind: Literal["old"] = "old"
+
+        supply = pydantic.BeforeValidator(lambda data: {"kind": "old", **data} if isinstance(data, dict) else data)
+        for hint, data in [
+            (Union[Small, dict[str, Any]], {"x": 1, "z": 1}),
+            (Union[list[Small], list[Text]], [{"x": "1"}]),
+            (Annotated[Union[Tagged, Other], Field(discriminator="kind"), supply], {}),
+        ]:
+            with self.subTest(hint):
+                seen = {}
+                chatroom.Harness(application(hint, "input", seen)).get("Taker", "a").take(way="input", value=data)
+                self.assertEqual(seen["input"], pydantic.TypeAdapter(hint).validate_json(json.dumps(data)))
+
+    @unittest.skipUnless(hasattr(pydantic, "Discriminator"), "this needs pydantic 2.5")
+    def test_typed_code_need_not_send_a_tag_that_is_no_field(self):
+        def tag(value):
+            return value.get("type") if isinstance(value, dict) else type(value).__name__
+
+        members = tuple(Annotated[kind, pydantic.Tag(kind.__name__)] for kind in (Small, Large))
+        for validate in MODES:
+            seen = {}
+            kind = application(Annotated[Union[members], pydantic.Discriminator(tag)], validate, seen)
+            chatroom.Harness(kind).client.get(kind, "a").pass_on(Large(y=1))
+            self.assertEqual(seen["send"], Large(y=1))
 
     def test_a_missing_tag_is_invalid_for_dataclasses_too(self):
         @dataclasses.dataclass

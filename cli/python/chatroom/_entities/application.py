@@ -63,7 +63,7 @@ def notes(code: Code) -> Iterator[str]:
 def _stored_by(kind: EntityType) -> list[Modes[Any]]:
     """A call's arguments are stored too, until it runs."""
     handlers = [] if kind.mode.is_chosen else [handler for handler in kind.handlers.values() if handler.has_checks]
-    return [*kind.stored(), *(part for handler in handlers for part in handler.stored())]
+    return [*kind.stored(), *(handler.stored()[0] for handler in handlers)]
 
 
 def import_level(tree: ast.AST) -> int:

@@ -184,6 +184,8 @@ class Builder:
         self._unbound = unbound
         # Whether it is at the fields of a dataclass of pydantic, whose constructor runs their validators.
         self._is_validated_later = False
+        # Whether it is within a type whose validator sees the input first, and may supply a missing tag.
+        self._is_parsed = False
         # The model at whose fields it is, and its configuration. Their data is as pydantic writes it.
         self._owner: Any = None
         self._config: dict[str, Any] | None = None
@@ -267,7 +269,7 @@ class Builder:
         if kind in hints.UNIONS:
             models = len(self._models)
             union = Union([self.codec(member) for member in arguments], lambda: self.has_checks)
-            has_choice = self._role is Role.INPUT and len(self._models) > models + 1
+            has_choice = self._role is Role.INPUT and len(self._models) > models and not union.is_optional
             return self._chosen(union, hint, is_tagged=False) if has_choice else union
         if hints.is_alias(kind):
             return self._alias(hint)
@@ -284,7 +286,10 @@ class Builder:
         if encoders and self._is_exact and self._config is not None:
             return self._model(Annotated[(plain, *encoders)], is_custom=True)
         builder, checks = self._select(metadata)
-        known = dict(self._known)
+        # What such a validator hands to pydantic has not been through the codecs of the parts.
+        is_parsed = any(is_parser(item) or type(item).__name__ == "WrapValidator" for item in checks)
+        known, outer = dict(self._known), self._is_parsed
+        is_within_parser = self._is_parsed = outer or is_parsed
         try:
             codec = builder.codec(plain)
         except TypeError:
@@ -292,6 +297,8 @@ class Builder:
                 raise
             self._known = known
             return self._model(hint, is_custom=True)
+        finally:
+            self._is_parsed = outer
         self.has_classes |= builder.has_classes
         self.pairs |= builder.pairs
         if self._checks is Checks.NONE or not has_constraints(metadata):
@@ -300,9 +307,7 @@ class Builder:
         # A discriminator needs the fields of its alternatives.
         is_tagged = any(getattr(item, "discriminator", None) for item in checks)
         if isinstance(codec, Union) and not self._is_exact and (choosers := list(filter(_chooses, checks))):
-            codec = self._chosen(codec, Annotated[(plain, *choosers)], is_tagged=is_tagged)
-        # What such a validator hands to pydantic has not been through the codecs of the parts.
-        is_parsed = any(is_parser(item) or type(item).__name__ == "WrapValidator" for item in checks)
+            codec = self._chosen(codec, Annotated[(plain, *choosers)], is_tagged=is_tagged and not is_within_parser)
         is_exact = self._checks is Checks.CONSTRAINTS
         outline = plain if is_tagged else _outline(plain, _PARSED_DEPTH if is_parsed and not is_exact else 0)
         # Pydantic runs some validators of a class even on an instance.

@@ -76,13 +76,13 @@ class Union(Codec):
         self._members = sorted(members, key=lambda member: (member.collation == "decimal", member is FLOAT))
         collations = {member.collation for member in members if member is not NONE}
         self.collation = collations.pop() if len(collations) == 1 else None
-        self._is_optional = len(members) == 2 and NONE in members
+        self.is_optional = len(members) == 2 and NONE in members
         # What reads the scalars of an `Optional`, which leave nothing to choose.
-        self._only = members[1 - members.index(NONE)] if self._is_optional else None
+        self._only = members[1 - members.index(NONE)] if self.is_optional else None
         self.name = " or ".join(member.name for member in members)
 
     def decode(self, data: Any, unknown: Unknown) -> Any:
-        if data is None and self._is_optional:
+        if data is None and self.is_optional:
             return None
         if self._only is not None and type(data) in SCALARS:
             try:
@@ -116,7 +116,7 @@ class Union(Codec):
             _SEARCH.reset(token)
 
     def encode(self, value: Any, unknown: Unknown) -> Any:
-        if value is None and self._is_optional:
+        if value is None and self.is_optional:
             return None
         if not self._branches(value):
             return self._encode(value, unknown)
@@ -132,7 +132,7 @@ class Union(Codec):
 
     def _branches(self, subject: object) -> bool:
         """Returns whether several alternatives may look inside a value."""
-        return not self._is_optional and type(subject) not in SCALARS
+        return not self.is_optional and type(subject) not in SCALARS
 
     def _encode(self, value: Any, unknown: Unknown) -> Any:
         errors = {}
@@ -142,7 +142,7 @@ class Union(Codec):
             except Mismatch as error:
                 errors[member] = _copy(error)
                 continue
-            if not self._is_optional and (reader := self._choose(data, is_strict=False).member) is not member:
+            if not self.is_optional and (reader := self._choose(data, is_strict=False).member) is not member:
                 raise expected(f"a value that the union can tell from {reader.name}, as by a Literal field", value)
             return data
         raise self._mismatch(errors, value)
@@ -162,7 +162,7 @@ class Union(Codec):
                 if not (best := self._choose(data, is_strict=False)).unknown:
                     return best
                 members = sorted(members, key=lambda member: member is not best.member)
-        elif not self._is_optional and trust.current() is not trust.NONE and self._has_checks():
+        elif not self.is_optional and trust.current() is not trust.NONE and self._has_checks():
             # Only their checks may tell the alternatives apart.
             with contextlib.suppress(Mismatch):
                 members = [trust.run(trust.NONE, self._choose, data, is_strict).member]
@@ -205,12 +205,29 @@ class ChosenByPydantic(Union):
 
     def decode(self, data: Any, unknown: Unknown) -> Any:
         try:
-            if hasattr(type(value := self._whole.decode(data, unknown)), "model_fields"):
-                return value
+            value = self._whole.decode(data, unknown)
         except Mismatch as error:
-            # The members' own errors are more precise, but say nothing of a missing tag.
-            value = super().decode(data, unknown)
-            if self._is_tagged and error.__cause__ is None:
-                raise
-            return value
-        return super().decode(data, unknown)
+            if not self._is_tagged or self._needs_no_tag(data):
+                return super().decode(data, unknown)
+            if error.path:
+                # The tag is valid, and its member's own error is more precise.
+                super().decode(data, unknown)
+            raise
+        # Other types have rules of their own.
+        return value if _has_only_models(value) else super().decode(data, unknown)
+
+    def _needs_no_tag(self, data: Any) -> bool:
+        """Returns whether the data is of a member whose fields never hold its tag, so that typed code can't send one."""
+        try:
+            written = self.encode(super().decode(data, {}), None)
+        except Mismatch:
+            return False
+        with contextlib.suppress(Mismatch):
+            self._whole.decode(written, {})
+            return False
+        return True
+
+
+def _has_only_models(value: object) -> bool:
+    items = list(value.values()) if type(value) is dict else value if type(value) is list else []
+    return hasattr(type(value), "model_fields") or (bool(items) and all(map(_has_only_models, items)))
