@@ -31,6 +31,8 @@ const CANDIDACY_DELAY: u64 = 3;
 /// How long a proposal may stay undecided before it is resent to the acceptors that have not
 /// acknowledged it, in multiples of [`Config::pause`]. The interval doubles with each retry.
 const RESEND_TIMEOUT: u64 = 5;
+/// How many failed ballots still lengthen the backoff after a peer has connected.
+const REMEMBERED_FAILURES: u32 = 2;
 /// How long a peer may stay silent during catch-up before another peer is asked, in multiples of
 /// [`Config::pause`]. A slow link can need this long for one message, and each retry makes it carry
 /// the same slots again, so the timeout doubles. A disconnect cancels the request at once.
@@ -421,6 +423,16 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
         }
         self.out.send(peer, Message::Status(self.status()));
         self.send_requests(peer);
+    }
+
+    /// Shortens a long backoff between elections. Call it when a peer connects, because the ballots
+    /// may have failed for lack of links.
+    #[doc(hidden)]
+    pub fn forget_failed_ballots(&mut self) {
+        if self.election.failed_ballots > REMEMBERED_FAILURES {
+            self.election.failed_ballots = REMEMBERED_FAILURES;
+            self.election.next_attempt = Instant::ZERO;
+        }
     }
 
     /// Reports that the connection to `peer` is lost.

@@ -111,11 +111,12 @@ impl Grids {
                 .count()
                 == 1
         };
-        let mut adds = self.committed().filter(is_shown).filter(is_unique);
-        adds.find_map(|add| {
-            let change = self.committed().find(|each| {
+        let adds = self.committed().enumerate();
+        let mut adds = adds.filter(|(_, add)| is_shown(add) && is_unique(add));
+        adds.find_map(|(index, add)| {
+            // The slots decide what is later: Paxos Commit may decide a request long after it began.
+            let change = self.committed().skip(index + 1).find(|each| {
                 (each.grid, each.op.song()) == (add.grid, add.op.song())
-                    && each.began > add.began
                     && each.op != add.op
                     && !each.is_copy
             })?;

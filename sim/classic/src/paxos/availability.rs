@@ -7,7 +7,7 @@ use super::servers::Group;
 use crate::causes::STATE_LOST;
 use crate::slow;
 use chatroom_machine::{Duration, Instant, Machine};
-use chatroom_paxos::{Members, NodeEvent, PaxosEvent};
+use chatroom_paxos::{InitialQuorum, Members, NodeEvent, PaxosEvent};
 use chatroom_sim::names::Host;
 use chatroom_sim::observer::{Context, Ending, Event, Violation};
 use chatroom_sim::plan::{Change, DiskFault, Plan};
@@ -69,6 +69,7 @@ pub(crate) struct Availability {
     /// The host whose stored data was damaged.
     damaged: Option<Host>,
     is_ephemeral: bool,
+    initial_quorum: InitialQuorum,
     /// Whether any server has learned a decision.
     decided: bool,
     old_disks: OldDisks,
@@ -95,6 +96,7 @@ impl Availability {
             losses: 0,
             damaged: None,
             is_ephemeral: Group::of(plan).is_ephemeral,
+            initial_quorum: Group::of(plan).initial_quorum,
             decided: false,
             old_disks: OldDisks::default(),
             lost_disks: BTreeSet::new(),
@@ -275,9 +277,11 @@ impl Availability {
         let in_force = self.members.range(..=next).next_back();
         let why_unformed = match (in_force, self.losses) {
             (Some(_), _) => None,
-            (None, 0) => (self.up.len() <= self.hosts / 2).then_some(Cause::TOO_FEW_SERVERS),
+            (None, 0) if self.initial_quorum == InitialQuorum::Majority => {
+                (self.up.len() <= self.hosts / 2).then_some(Cause::TOO_FEW_SERVERS)
+            }
             // A new group waits for all servers, since it cannot know who has lost a disk.
-            (None, 1) => (self.up.len() < self.hosts).then_some(Cause::TOO_FEW_SERVERS),
+            (None, 0 | 1) => (self.up.len() < self.hosts).then_some(Cause::TOO_FEW_SERVERS),
             (None, _) => Some(STATE_LOST),
         };
         let mut needed = self

@@ -77,7 +77,7 @@ impl<S> Servers<S> {
 /// The settings shared by all servers of a group.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Group {
-    initial_quorum: InitialQuorum,
+    pub(super) initial_quorum: InitialQuorum,
     /// Whether servers keep their state only in memory, and so lose it when they exit.
     pub(super) is_ephemeral: bool,
 }
