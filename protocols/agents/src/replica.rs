@@ -690,12 +690,16 @@ impl Replica {
                 }
             }
         }
+        let mut members_since = 0;
         if let Some(consensus) = self.consensus() {
             consensus.shrink();
+            members_since = consensus.group().memberships().since();
         }
+        // A restart must not take it back to the earlier members. A new group would need all of them.
+        let has_new_members = self.recorded < members_since && members_since <= self.next;
         // Stopped peers keep little of the log and serve no snapshots. After a crash this replica
         // could not relearn a whole tick's commits from them, so it records the commit index now.
-        if self.has_stopped_peer(scope.group) {
+        if self.has_stopped_peer(scope.group) || has_new_members && env.records_members {
             self.record(env, outputs);
         }
         self.schedule_uploads(env);

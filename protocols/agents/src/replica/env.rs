@@ -48,6 +48,8 @@ pub(crate) struct ReplicaEnv<'a> {
     pub(crate) window: usize,
     /// Whether streams to agents are [paced](super::pacing), as they are since version 0.1.6.
     pub(crate) paces: bool,
+    /// Whether new members are recorded as soon as they are in force, as they are since version 0.1.6.
+    pub(crate) records_members: bool,
     /// The group's chain, with chain replication. `None` on servers without disks, because the
     /// chain's last member could not recover after a restart.
     pub(crate) chain: Option<&'a Chain>,

@@ -175,6 +175,7 @@ impl Groups {
                 self.setup.high_water / 2
             },
             paces: self.paces(cx),
+            records_members: !cx.is_older_than([0, 1, 6]),
             room: self.room(cx),
             credit: self.space.credit(cx),
             ..self.offline_env(peers, cx.now(), directory, group)
@@ -210,6 +211,7 @@ impl Groups {
             credit: Credit::UNLIMITED,
             window: self.setup.window(),
             paces: false,
+            records_members: false,
             kept: self.setup.high_water / 4,
             bounds: Bounds {
                 high_water: self.setup.high_water,

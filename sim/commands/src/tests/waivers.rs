@@ -69,7 +69,7 @@ const WAIVERS: &[(&str, Reached)] = &[
         Plan,
     ),
     (
-        "a reply waited for slower disks than the client's server had measured",
+        "a reply waited for slower disks than its timeout allows for",
         Plan,
     ),
     (

@@ -37,7 +37,7 @@ const LONG_WAIT: u64 = 3;
 
 pub(super) const AGENT_REMOVED: Cause = Cause::new("the agent did not exist, or was removed");
 const SLOWER_DISK: Cause =
-    Cause::new("a reply waited for slower disks than the client's server had measured");
+    Cause::new("a reply waited for slower disks than its timeout allows for");
 const SKIPPED: Cause =
     Cause::new("a replica caught up from a new leader's snapshot over narrow links");
 
@@ -197,11 +197,13 @@ impl Availability {
     }
 
     /// Returns whether a request needs a replica with a slower disk than the client's server, which
-    /// sets its timeout by its own latest writes.
+    /// sets its timeout by its own latest writes. That timeout does not cover a request that passes
+    /// through several agents if each of their writes takes a second.
     fn waits_for_slower_disk(&self, request: &Request) -> bool {
         let own = self.faults.measured_disk_delay(request.server);
         let mut servers = request.groups.iter().flat_map(|group| &group.servers);
-        servers.any(|server| self.faults.disk_delay(*server) > own)
+        let covered = own.min(Duration::from_secs(1));
+        servers.any(|server| self.faults.disk_delay(*server) > covered)
     }
 
     /// Checks an error that a server sent in place of an agent's reply.
