@@ -466,11 +466,10 @@ impl Replica {
 
     /// Handles the acknowledgement that `by` has applied the messages of `bucket` up to `at`.
     pub(crate) fn handle_ack(&mut self, now: Instant, bucket: u16, by: Endpoint, at: Position) {
-        if let Some(()) = self
-            .sent
-            .change((bucket, by), |window| window.acknowledge(now, at))
-        {
-            self.touched.insert((bucket, by));
+        let stream = (bucket, by);
+        let acknowledged = self.sent.change(stream, |sent| sent.acknowledge(now, at));
+        if acknowledged.is_some() {
+            self.touched.insert(stream);
         }
         if self.state.waits_for(bucket, by, at) {
             self.proposals.note_ack(now, bucket, by, at);
