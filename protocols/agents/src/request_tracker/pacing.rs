@@ -96,8 +96,7 @@ mod tests {
         fn a_backlog_drains_within_its_budget(
             requests in prop::collection::vec((0..4u16, 20_000..40_000usize), 20..100),
         ) {
-            let mut limits = Limits::default();
-            limits.lag = 1 << 20;
+            let limits = Limits { lag: 1 << 20, ..Limits::default() };
             let mut tracker = RequestTracker::new(0, 1, &limits);
             for &(bucket, length) in &requests {
                 let text = alloc::vec![0; length];
