@@ -253,10 +253,13 @@ impl Simulation<'_> {
                 self.history
                     .counts
                     .hit("answered a query beside one that retries");
-                break;
+                return Ok(());
             }
             self.end_step(engine);
         }
+        let end = self.plan.phases.end;
+        let counts = &mut self.history.counts;
+        counts.waive("no-starvation", Cause::EARLY_END, end);
         Ok(())
     }
 

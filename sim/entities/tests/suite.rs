@@ -1,8 +1,10 @@
 //! The servers of entities pass their simulation.
 
+use chatroom_machine::Instant;
 use chatroom_sim::generate::Profile;
 use chatroom_sim::plan::Plan;
 use chatroom_sim::subject::{AnySubject, run_seed};
+use chatroom_sim::waiver::Waiver;
 use chatroom_sim_entities::EntityServers;
 use std::fs;
 
@@ -26,6 +28,18 @@ fn links_are_wide_enough_for_a_fan_out() {
     let plan = servers.plan(835_471_660, Profile::Swarm);
     assert!(plan.to_string().contains("fan-out"));
     assert_eq!(servers.verdict(&plan).unwrap().violation, None);
+}
+
+#[test]
+fn a_run_that_ends_during_the_last_check_says_so() {
+    let text = fs::read(format!("{PLANS}/query-repeated-through-the-log.plan")).unwrap();
+    let mut plan = Plan::parse(&text).unwrap();
+    let whole = EntityServers::default().verdict(&plan).unwrap();
+    plan.phases.end = Instant::from_micros(whole.simulated - 10_000);
+    let cut = EntityServers::default().verdict(&plan).unwrap();
+    let skips = |waiver: Waiver| waiver.skips("no-starvation");
+    assert!(!whole.sometimes.waivers().any(skips));
+    assert!(cut.sometimes.waivers().any(skips));
 }
 
 #[test]

@@ -117,11 +117,7 @@ def simulate(
         raise RuntimeError(f"`chatroom test` exited with status {done.returncode}:\n{report}")
     # A test runner shows nothing else of a test that passes.
     for warning in warned:
-        with warnings.catch_warnings():
-            if f"note: {warning}" in report:
-                # Not even `-W error` may fail a test for it.
-                warnings.simplefilter("always")
-            warnings.warn(warning, stacklevel=2)
+        warnings.warn(warning, stacklevel=2)
     return report
 
 
