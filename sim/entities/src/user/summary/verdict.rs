@@ -33,8 +33,7 @@ impl Summary {
         if coverage.is_some_and(|coverage| coverage.invariants.is_empty()) {
             notes.push("found no invariant, so only the built-in properties were checked".into());
         }
-        let advice = coverage.iter().flat_map(|coverage| &coverage.notes);
-        notes.extend(self.notes.iter().chain(advice).cloned());
+        notes.extend(self.notes.iter().cloned());
         // Other seeds or options may still need it, so this is no warning.
         let warnings = self.all_warnings();
         for acceptance in &self.acceptances {
@@ -146,8 +145,10 @@ impl Summary {
             ids.dedup();
             lines.push(wrap("  accepted: ", &ids.join(", "), columns));
         }
-        for note in self.notes() {
-            lines.push(wrap("note: ", &note, columns));
+        // Python's `simulate` prints the notes of a test that passes, but not this advice.
+        let advice = self.coverage.iter().flat_map(|coverage| &coverage.notes);
+        for note in self.notes().iter().chain(advice) {
+            lines.push(wrap("note: ", note, columns));
         }
         for warning in &open {
             lines.push(wrap("warning: ", &warning.sentence(), columns));
