@@ -129,7 +129,7 @@ class PageTest(unittest.TestCase):
     def count_logs(text):
         """Returns a script that counts the logs that show a text."""
         return ("[...document.querySelectorAll('.log')].filter((log) => "
-                "[...log.querySelectorAll('li:not(.missing) .said')].some((said) => said.textContent.includes(%s))).length" % json.dumps(text))
+                "[...log.querySelectorAll('li:not(.missing)')].some((entry) => entry.textContent.includes(%s))).length" % json.dumps(text))
 
     def screenshot(self, name):
         if SHOTS:

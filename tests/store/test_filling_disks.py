@@ -90,6 +90,9 @@ class Drills:
     def status(self, server):
         return json.loads(self.grid.run("status", "--json").stdout)["servers"][server]
 
+    def await_snapshots(self, state):
+        """Agents need no wait, since they abandon a checkpoint that no longer fits."""
+
     def test_filling_deleting_and_refilling_stops_no_server(self):
         self.start(*[40 * MIB] * 3)
         for _ in range(10):
@@ -119,6 +122,7 @@ class Drills:
         self.start(100 * MIB)
         client = self.clients[0]
         client.add(19 * MIB // SIZE)
+        self.await_snapshots(19 * MIB)
         self.grid.disks.leave_free(12 * MIB)
         until(lambda: client.add(1), "the refusal")
         client.delete_most()
@@ -150,7 +154,10 @@ class Drills:
 
 
 class StandaloneStore(Drills, unittest.TestCase):
-    pass
+    def await_snapshots(self, state):
+        """The store finishes a snapshot that it has begun, and the next is due once the state has doubled."""
+        folder = self.grid.disks.paths[0]
+        until(lambda: any(file.stat().st_size > state / 2 for file in folder.glob("state/*/*.snapshot")), "the snapshot")
 
 
 class Agent(Drills, unittest.TestCase):
