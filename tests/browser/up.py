@@ -157,11 +157,16 @@ class Page(PageTest):
         self.wait_state("up")
         self.wait_suspected(0)
         before = set(self.grid.servers())
+        incarnation = "Number(document.getElementById('who-state').textContent.match(/incarnation (\\d+)/)[1])"
+        replaced = self.browser.run("return " + incarnation)
         self.browser.click(do % "restart")
-        self.wait("document.getElementById('who-state').textContent.includes('incarnation')", "it is running")
+        self.wait("%s > %d" % (incarnation, replaced), "the page shows the new process")
         until(lambda: len(set(self.grid.servers()) - before) == 1, "another process took its place", TIMEOUT)
         self.wait_state("up")
+        # A new server suspects all others, as an isolated one does.
+        self.wait_suspected(0)
         self.browser.click("#isolate")
+        self.wait("document.getElementById('isolate').ariaPressed === 'true'", "all its links are cut")
         self.wait_suspected(4)
         self.screenshot("isolated")
         self.browser.click("#isolate")
