@@ -305,6 +305,14 @@ impl Reference {
         let is_durable = self.is_kept(agent);
         let needs_only_majority =
             is_durable && group.chain.is_none() && known.servers.is_disjoint(&self.lost_disks);
+        // A new group begins without the voters that are down, and adds them before it gets data.
+        let is_initial = |server: &&u32| {
+            let replica = group.replica_id(**server);
+            replica.is_some_and(|id| id < group.initial_voters)
+        };
+        let initial_losses = known.forgot.iter().filter(is_initial).count() as u32;
+        let is_lost_early =
+            group.is_spare && initial_losses > group.initial_voters.saturating_sub(1) / 2;
         Dependency {
             agent: agent.id,
             servers: group.hosts().collect(),
@@ -320,7 +328,7 @@ impl Reference {
             },
             is_changing,
             changed: known.changed,
-            is_lost: is_durable && known.most_forgot(),
+            is_lost: is_durable && (known.most_forgot() || is_lost_early),
             may_forget: known.most_forgot() && !(is_durable && self.remembers_groups()),
         }
     }
