@@ -1,5 +1,5 @@
 # Sixteen pods sweep a billion seeds. Build their image, which includes the simulator, with:
-#     podman build -f docs/deploy/container/Containerfile --build-arg FEATURES=--features=tools -t chatroom-tools:0.1.6 .
+#     podman build -f docs/deploy/container/Containerfile --build-arg FEATURES=--features=tools -t chatroom-tools:0.2.0 .
 # and give it to the cluster as docs/operating/containers.md says for the shop's image.
 # To run the job and merge its reports, on a machine with `chatroom`:
 #     kubectl create -f docs/deploy/sweep-job.yaml
@@ -19,7 +19,7 @@ spec:
       automountServiceAccountToken: false
       containers:
         - name: sweep
-          image: chatroom-tools:0.1.6
+          image: chatroom-tools:0.2.0
           args: [sim, sweep, --seeds, 0..1000000000, --shard, "16", --jobs, "4", --json]
           resources:
             requests: {cpu: "4", memory: 256Mi}

@@ -20,6 +20,7 @@ pub(crate) const RELEASES: &[(&str, u32)] = &[
     ("0.1.3", 5),
     ("0.1.4", 5),
     ("0.1.5", 5),
+    ("0.1.6", 5),
 ];
 
 /// Returns whether the header of a recording is that of a server with agents.

@@ -19,7 +19,7 @@ patches:
         path: /spec/template/spec/containers/-
         value:
           name: app
-          image: chatroom-app:0.1.6
+          image: chatroom-app:0.2.0
           args: [run, /app/app.py, --grid, /etc/chatroom/grid.toml, --id-from-hostname, --log-format, json]
           env:
             - {name: CHATROOM_TLS_CA, value: /admin/chatroom-ca.pem}

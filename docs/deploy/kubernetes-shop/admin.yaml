@@ -23,7 +23,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: admin
-          image: chatroom-shop:0.1.6
+          image: chatroom-shop:0.2.0
           command: [sleep, infinity]
           env:
             - {name: CHATROOM_TLS_CA, value: /admin/chatroom-ca.pem}

@@ -9,7 +9,7 @@ spec:
       terminationGracePeriodSeconds: 60
       containers:
         - name: app
-          image: chatroom-shop:0.1.6
+          image: chatroom-shop:0.2.0
           args:
             - run
             - /app/webshop/main.py

@@ -28,7 +28,7 @@ spec:
             seccompProfile: {type: RuntimeDefault}
           containers:
             - name: backup
-              image: chatroom-shop:0.1.6
+              image: chatroom-shop:0.2.0
               command: [back-up]
               env:
                 - {name: CHATROOM_TLS_CA, value: /admin/chatroom-ca.pem}

@@ -14,7 +14,7 @@ patches:
     patch: |
       - {op: move, from: /spec/template/spec/containers, path: /spec/template/spec/initContainers}
       - {op: add, path: /spec/template/spec/initContainers/0/restartPolicy, value: Always}
-      - {op: replace, path: /spec/template/spec/initContainers/0/image, value: "chatroom-shop:0.1.6"}
+      - {op: replace, path: /spec/template/spec/initContainers/0/image, value: "chatroom-shop:0.2.0"}
       - {op: replace, path: /spec/template/spec/initContainers/0/readinessProbe/exec/command/0, value: chatroom}
       - {op: replace, path: /spec/template/spec/initContainers/0/livenessProbe/exec/command/0, value: chatroom}
   - path: app.yaml

@@ -46,7 +46,7 @@ spec:
                   matchLabels: {app: chatroom}
       containers:
         - name: chatroom
-          image: chatroom:0.1.6
+          image: chatroom:0.2.0
           args: [serve, --grid, /etc/chatroom/grid.toml, --watch-grid, --id-from-hostname]
           ports:
             - {name: links, containerPort: 3000}
