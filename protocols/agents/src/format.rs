@@ -166,10 +166,6 @@ capabilities! {
         has_versioned_backups,
         /// A shard that has only been polled for events counts as empty for a restore.
         restores_despite_polls,
-        /// A server checks that its table is current before denying that an agent exists.
-        verifies_denials,
-        /// A query that can't reach a leader is declined rather than dropped.
-        declines_unroutable_queries,
         /// Servers without a direct link communicate through their peers.
         has_tunnels,
     }

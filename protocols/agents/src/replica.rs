@@ -698,7 +698,7 @@ impl Replica {
         let has_new_members = self.recorded < members_since && members_since <= self.next;
         // Stopped peers keep little of the log and serve no snapshots. After a crash this replica
         // could not relearn a whole tick's commits from them, so it records the commit index now.
-        if self.has_stopped_peer(scope.group) || has_new_members && env.records_members {
+        if self.has_stopped_peer(scope.group) || has_new_members {
             self.record(env, outputs);
         }
         self.schedule_uploads(env);

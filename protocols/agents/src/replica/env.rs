@@ -46,10 +46,8 @@ pub(crate) struct ReplicaEnv<'a> {
     pub(crate) credit: Credit,
     /// How many bytes of one stream may be unacknowledged. Further messages wait in the outbox.
     pub(crate) window: usize,
-    /// Whether streams to agents are [paced](super::pacing), as they are since version 0.1.6.
+    /// Whether streams to agents are [paced](super::pacing). Only an injected bug turns that off.
     pub(crate) paces: bool,
-    /// Whether new members are recorded as soon as they are in force, as they are since version 0.1.6.
-    pub(crate) records_members: bool,
     /// The group's chain, with chain replication. `None` on servers without disks, because the
     /// chain's last member could not recover after a restart.
     pub(crate) chain: Option<&'a Chain>,

@@ -109,7 +109,6 @@ fn env(directory: &Directory, group: usize, now: Instant, format: Format) -> Rep
         credit: chatroom_consensus::Credit::UNLIMITED,
         window: 1 << 18,
         paces: true,
-        records_members: true,
         bounds: crate::bounds::Bounds {
             high_water: 1 << 20,
             replies: 1 << 20,

@@ -9,7 +9,6 @@ use super::groups::Groups;
 use super::setup::TICK;
 use crate::entity_host::{EntityHost, UnknownType, Waiter};
 use crate::event::Cx;
-use crate::format::Format;
 use crate::query::{Query, QueryResult};
 use crate::reply::Reply;
 use crate::table::{VERSION_QUERY, reported_version};
@@ -67,7 +66,7 @@ impl Denials {
         requester: fn(u64) -> Requester,
         reason: String,
     ) {
-        if !may_be_stale(cx, clients.groups) {
+        if !may_be_stale(clients.groups) {
             return clients.refuse_request(cx, client, ErrorCode::Invalid, reason);
         }
         clients.flush_reads(cx, client);
@@ -89,7 +88,7 @@ impl Denials {
             reason,
         }: UnknownType,
     ) {
-        if may_be_stale(cx, clients.groups) {
+        if may_be_stale(clients.groups) {
             self.deny(cx, clients, Requester::Entities(waiter), &name, reason);
         } else {
             entities.deny(cx, &waiter, reason);
@@ -205,11 +204,8 @@ impl Denials {
 }
 
 /// Returns whether the grid can have agents that this server does not know.
-fn may_be_stale(cx: &Cx<'_>, groups: &Groups) -> bool {
-    // The replay of an earlier release's recording must deny at once, as that release did.
-    Format::supported_by(cx.own_version()).verifies_denials()
-        && !groups.setup.is_ephemeral
-        && groups.directory.register.is_some()
+fn may_be_stale(groups: &Groups) -> bool {
+    !groups.setup.is_ephemeral && groups.directory.register.is_some()
 }
 
 fn refute(

@@ -174,17 +174,10 @@ impl Groups {
             } else {
                 self.setup.high_water / 2
             },
-            paces: self.paces(cx),
-            records_members: !cx.is_older_than([0, 1, 6]),
             room: self.room(cx),
             credit: self.space.credit(cx),
             ..self.offline_env(peers, cx.now(), directory, group)
         }
-    }
-
-    /// Returns whether senders keep to a budget. They did not in the recordings of earlier releases.
-    pub(super) fn paces(&self, cx: &Cx<'_>) -> bool {
-        !(self.is_unpaced || cx.is_older_than([0, 1, 6]))
     }
 
     /// Returns the environment of a replica that only replays its log, before the server starts.
@@ -210,8 +203,7 @@ impl Groups {
             room: Room::default(),
             credit: Credit::UNLIMITED,
             window: self.setup.window(),
-            paces: false,
-            records_members: false,
+            paces: !self.is_unpaced,
             kept: self.setup.high_water / 4,
             bounds: Bounds {
                 high_water: self.setup.high_water,

@@ -29,11 +29,11 @@ impl Agents {
             self.dispatch(cx);
             if !self.tracker.unsent.is_empty() {
                 let mut envelopes = Vec::new();
-                if self.groups.paces(cx) {
+                if self.groups.is_unpaced {
+                    self.tracker.flush(cx.now(), &mut envelopes);
+                } else {
                     let group_of = |address| self.groups.directory.home_of(address);
                     self.tracker.flush_paced(cx.now(), group_of, &mut envelopes);
-                } else {
-                    self.tracker.flush(cx.now(), &mut envelopes);
                 }
                 self.groups
                     .envelopes

@@ -80,8 +80,6 @@ struct Grid {
     clients: BTreeMap<End, Client>,
     /// A server that reads at a sixteenth of the rate.
     slow: Option<u32>,
-    /// A server that announces the messages of version 0.1.0.
-    outdated: Option<u32>,
     /// The directions in which links carry nothing, as (sender, receiver).
     cuts: Vec<(u32, u32)>,
     warnings: Vec<String>,
@@ -127,9 +125,6 @@ impl Grid {
         config.limits.high_water = LAG / 32;
         config.protocol = self.composition.clone();
         let mut node = Node::new(config).unwrap();
-        if self.outdated == Some(id) {
-            node = node.with_release("0.1.0", 2);
-        }
         node.handle_start(self.now);
         self.nodes.insert(id, node);
     }

@@ -25,7 +25,6 @@ impl Agents {
         if self.groups.format == Format::LATEST || self.refusal.reason().is_some() {
             return;
         }
-        let latest = Format::numbered(cx.own_version()).unwrap_or(Format::LATEST);
         let has_waited =
             cx.now().since(self.started) >= self.setup.times.patience(ABSENT_PEER_TIMEOUT);
         let has_replica = |server| {
@@ -34,7 +33,7 @@ impl Agents {
         };
         let agrees = |server: u32| {
             if self.peers[server].is_up {
-                self.peers.version_of(cx, server) >= latest as u32
+                self.peers.version_of(cx, server) >= Format::LATEST as u32
             } else {
                 server == self.setup.id
                     || self.setup.file.is_removed(server) && !has_replica(server)
@@ -42,7 +41,7 @@ impl Agents {
             }
         };
         if self.peers.ids().all(agrees) {
-            self.adopt_format(cx, latest);
+            self.adopt_format(cx, Format::LATEST);
         }
     }
 

@@ -5,7 +5,6 @@ use super::Groups;
 use crate::agent::BucketAddress;
 use crate::envelope::{Content, Envelope, MAX_HOPS};
 use crate::event::Cx;
-use crate::format::Format;
 use crate::frame::Item;
 use crate::keys::GroupId;
 use crate::message::{Endpoint, Entry};
@@ -120,11 +119,11 @@ impl Groups {
                 return None;
             }
             Some(_) => {
-                self.decline_if_query(cx, &envelope);
+                self.decline_if_query(&envelope);
                 return None;
             }
             None => {
-                self.decline_if_query(cx, &envelope);
+                self.decline_if_query(&envelope);
                 self.ack_if_removed(&envelope);
                 return None;
             }
@@ -154,10 +153,8 @@ impl Groups {
 
     /// Declines a query that can't reach a leader, as during an election. Queries are not
     /// retransmitted, so its client would otherwise wait for a timeout.
-    fn decline_if_query(&mut self, cx: &Cx<'_>, envelope: &Envelope) {
-        // The replay of an earlier release's recording must drop it, as that release did.
-        if Format::supported_by(cx.own_version()).declines_unroutable_queries()
-            && let Endpoint::Group(group) = envelope.to
+    fn decline_if_query(&mut self, envelope: &Envelope) {
+        if let Endpoint::Group(group) = envelope.to
             && let Content::Query { id, ref query } = envelope.content
         {
             let result = query.declined();

@@ -156,38 +156,6 @@ fn an_attempt_is_among_the_recent_runs_of_the_server_that_has_ended_it() {
 }
 
 #[test]
-fn callers_and_new_effects_wait_until_all_servers_have_them() {
-    let (mut grid, client, supervisor) = with_background_tasks();
-    [client, supervisor]
-        .into_iter()
-        .for_each(|end| grid.close(end));
-    (0..4).for_each(|id| grid.kill(id));
-    grid.outdated = Some(0);
-    (0..4).for_each(|id| grid.start(id));
-    grid.run(2_000);
-    let client = grid.greet(2);
-    let supervisor = grid.supervise(1);
-    let refusal = grid.exchange(client, "call|a|A|ann|h|{}|c|1|1|bob");
-    assert!(refusal[0].starts_with("a|unavailable|"));
-    grid.exchange(client, "call|a|A|ann|h|{}|c|1|1");
-    assert!(grid.news(supervisor)[0].ends_with("|client|h|{}"));
-    grid.exchange(supervisor, "done|1|return|ok|1|at|t|5|h|{}");
-    assert!(
-        grid.warnings
-            .pop()
-            .unwrap()
-            .contains("waits: the effect `at` needs")
-    );
-
-    grid.kill(0);
-    grid.outdated = None;
-    grid.start(0);
-    grid.run(2_000);
-    grid.exchange(supervisor, "done|2|return|ok|2|at|t|5|h|{}");
-    assert_eq!(grid.news(client), ["a|ok|2"]);
-}
-
-#[test]
 fn a_background_task_whose_type_loses_its_state_calls_back() {
     let owners = spec("A", "entity", &[1]);
     let mut grid = Grid::new(3, &[owners, spec("task-f", "entity", &[2])]);
