@@ -11,8 +11,8 @@ mod people;
 #[cfg(feature = "tools")]
 mod recorded;
 
-use chatroom_serve::failure::Failure;
-use chatroom_serve::output;
+use chatroom_host::failure::Failure;
+use chatroom_host::output;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use commands::Command;
 use std::env;
@@ -66,14 +66,14 @@ fn run() -> Result<ExitCode, Failure> {
     let mut options = help::grouped(Arguments::<Command>::command());
     #[cfg(unix)]
     {
-        options = chatroom_serve::without_empty_variables(options);
+        options = chatroom_host::parts::without_empty_variables(options);
     }
     let matches = options.try_get_matches_from_mut(env::args_os());
     let matches = matches.unwrap_or_else(|error| output::exit_with(&error));
     let Arguments { command } = Arguments::<Command>::from_arg_matches(&matches)
         .unwrap_or_else(|error| output::exit_with(&error.format(&mut options)));
     #[cfg(unix)]
-    chatroom_serve::check_environment(&options)?;
+    chatroom_host::parts::check_environment(&options)?;
     command.run()
 }
 

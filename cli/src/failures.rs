@@ -2,8 +2,8 @@
 //!
 //! A *plan* lists the requests and faults of one simulated run, and so reproduces it.
 
-use crate::failure::Failure;
-use crate::output::{print_error, print_line, shell_path};
+use chatroom_host::failure::Failure;
+use chatroom_host::output::{print_error, print_line, shell_path};
 use chatroom_sim::failure::Failure as FailedRun;
 use chatroom_sim::generate::Profile;
 use chatroom_sim::observer::Violation;

@@ -1,6 +1,6 @@
 //! Turns parsed options back into text, for the commands that reports suggest.
 
-use crate::output::shell_word;
+use chatroom_host::output::shell_word;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Args, Command};
 

@@ -1,23 +1,8 @@
 //! Builds a command-line program for any protocol. [`run_with`] provides the server and the
 //! simulator's commands, and [`Simulation`] defines what to simulate and check.
 //!
-//! The building blocks are public too: the [simulator's commands](sim) over a [`Subject`], errors
-//! with hints, logging to standard error, and, on Unix, metrics and the handling of shutdown
-//! signals.
-//!
-//! An error consists of a sentence and a hint:
-//!
-//! ```
-//! use chatroom_cli::failure::Failure;
-//!
-//! fn check(servers: u32) -> Result<(), Failure> {
-//!     match servers {
-//!         1..=5 => Ok(()),
-//!         _ => Err(Failure::usage(format!("{servers} servers: expected 1 to 5"), "use fewer")),
-//!     }
-//! }
-//! assert_eq!(check(7).unwrap_err().message(), "7 servers: expected 1 to 5");
-//! ```
+//! The [simulator's commands](sim) over a [`Subject`] are public too, for programs that have their
+//! own command line.
 #![forbid(unsafe_code)]
 #![deny(missing_docs)]
 
@@ -31,20 +16,13 @@ pub mod sim;
 pub mod simulation;
 pub mod sweep;
 
-#[doc(inline)]
-pub use chatroom_host::{commit_by, order};
-pub use chatroom_host::{failure, input, logging, output, switch};
-#[cfg(unix)]
-pub use chatroom_host::{metrics, signals};
-
-use crate::failure::Failure;
 use crate::simulation::Simulation;
 use chatroom_core::{Config, Node, Protocol};
-use chatroom_host::own;
+use chatroom_host::failure::Failure;
+use chatroom_host::{output, own};
 use chatroom_sim::subject::Subject;
 use chatroom_simulation::advice;
 use clap::{ArgMatches, Args, Command, FromArgMatches, Subcommand};
-use std::fmt::Display;
 use std::process::ExitCode;
 
 /// Runs the whole command line of a program for the protocol `P`. The `serve` command (Unix only)
@@ -94,41 +72,6 @@ where
     };
     let serve = |given: (&str, &ArgMatches)| own::run::<P>(command, given, options);
     execute(program, command(), subject, serve)
-}
-
-/// Like [`run`], but `serve` has only the options of [`Serve`](serve::Serve), and runs the node
-/// that `make` returns for an id, a number of servers and an incarnation. The incarnation differs
-/// each time that a server is started.
-#[must_use]
-pub fn main<S, P, E>(
-    program: &'static str,
-    make: impl FnOnce(u32, u32, u64) -> Result<Node<P>, E>,
-) -> ExitCode
-where
-    S: Subject + Args + Sync,
-    P: Protocol,
-    Node<P>: Send,
-    E: Display,
-{
-    #[cfg(unix)]
-    let serve = Some(serve::ServeCommand::augment_args(Command::new("serve")));
-    #[cfg(not(unix))]
-    let serve = None;
-    let command = commands::<S>(program, serve);
-    let subject = |subject: S, _: &ArgMatches| {
-        advice::warn_of_mistakes::<P>(&Config::new(0, 3));
-        subject
-    };
-    execute(program, command, subject, |(_, given)| {
-        #[cfg(unix)]
-        {
-            let command = serve::ServeCommand::from_arg_matches(given);
-            let command = command.unwrap_or_else(|error| output::exit_with(&error));
-            command.serve.run_exposed(command.exposure, make)
-        }
-        #[cfg(not(unix))]
-        unreachable!("{given:?} {}", std::mem::size_of_val(&make))
-    })
 }
 
 /// Builds the program's command line from `sim` and the subcommands in `others`.

@@ -5,15 +5,14 @@
 //! [`Commands`] contains all these commands for one [`Subject`], the system under test. A program
 //! with further commands can use them individually.
 
-use crate::failure::Failure;
 pub use crate::failures::{Failures, report_failure, write_error};
 use crate::failures::{inactive_options, print_failure, replay, report_violation, shrink_further};
-use crate::input;
-pub use crate::input::duration;
-use crate::output::{print, print_error, print_line, shell_path};
 use crate::output_format::OutputFormat;
 pub use crate::sweep::range;
 use crate::sweep::{Merge, SweepSeeds};
+use chatroom_host::failure::Failure;
+use chatroom_host::input::{self, duration};
+use chatroom_host::output::{print, print_error, print_line, shell_path};
 use chatroom_sim::failure::Failure as FailedRun;
 use chatroom_sim::generate::Profile;
 use chatroom_sim::observer::Violation;

@@ -5,10 +5,10 @@ mod groups;
 mod waivers;
 
 use crate::activity::ActivityReport;
-use crate::failure::Failure;
 use crate::failures::{Failures, report_violation};
-use crate::input::{self, duration};
-use crate::output::{print_error, print_line};
+use chatroom_host::failure::Failure;
+use chatroom_host::input::{self, duration};
+use chatroom_host::output::{print_error, print_line};
 use chatroom_sim::generate::Profile;
 use chatroom_sim::linearizability::UNDECIDED;
 use chatroom_sim::subject::{AnySubject, sweep_seed};

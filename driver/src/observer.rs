@@ -16,7 +16,6 @@ pub trait Observer<M: Machine> {
     fn inspect(&mut self, now: Instant, machine: &M);
 
     /// Returns whether an event has made the next inspection urgent.
-    #[doc(hidden)]
     fn awaits_inspection(&self) -> bool {
         false
     }

@@ -2,9 +2,9 @@
 
 use super::client_options::{ClientOptions, failure};
 use crate::people::escape::escape_untrusted;
-use chatroom_cli::failure::Failure;
-use chatroom_cli::output::print_line;
 use chatroom_client::{Agent, ErrorCode};
+use chatroom_host::failure::Failure;
+use chatroom_host::output::print_line;
 use clap::Args;
 use std::io::{IsTerminal, stdin, stdout};
 use std::process::ExitCode;

@@ -10,10 +10,10 @@ mod progress;
 pub(super) use entities::{EntityBackup, open_entities};
 
 use super::client_options::{ClientOptions, failure};
-use chatroom_cli::failure::Failure;
 use chatroom_client::{Config, Error, ErrorCode, Frames, Store};
+use chatroom_host::failure::Failure;
+use chatroom_host::output::{print, print_error};
 use chatroom_paxos::{KeyValue, Sessions, StateMachine};
-use chatroom_serve::output::{print, print_error};
 use clap::Args;
 use file::Contents;
 use progress::Progress;

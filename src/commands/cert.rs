@@ -1,10 +1,10 @@
 //! `chatroom cert`: a private authority for a grid, and the certificates that it signs.
 
 use chatroom_chat::MAX_SERVERS;
-use chatroom_serve::failure::Failure;
-use chatroom_serve::input;
-use chatroom_serve::output;
-use chatroom_serve::parse_grid_name;
+use chatroom_host::failure::Failure;
+use chatroom_host::input;
+use chatroom_host::output;
+use chatroom_host::parts::parse_grid_name;
 use chatroom_tls::{Authority, AuthorityError, Holder, Identity, Issued, Role};
 use clap::{Args, Subcommand};
 use std::fs::{self, DirBuilder, OpenOptions};

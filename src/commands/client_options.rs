@@ -2,9 +2,9 @@
 
 use super::servers::{HINT, Servers};
 use crate::people::escape::escape_untrusted;
-use chatroom_cli::failure::Failure;
 use chatroom_client::{Config, Error, ErrorCode};
-use chatroom_serve::input::duration;
+use chatroom_host::failure::Failure;
+use chatroom_host::input::duration;
 use clap::Args;
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! `chatroom completions`.
 
-use chatroom_cli::failure::Failure;
-use chatroom_cli::output;
+use chatroom_host::failure::Failure;
+use chatroom_host::output;
 use clap::{Args, CommandFactory};
 use clap_complete::Shell;
 use std::process::ExitCode;

@@ -1,8 +1,8 @@
 //! The options and credentials with which a subcommand connects to servers that require TLS.
 
 pub(crate) use chatroom_client::Stream;
-use chatroom_serve::failure::Failure;
-use chatroom_serve::output::print_error;
+use chatroom_host::failure::Failure;
+use chatroom_host::output::print_error;
 use chatroom_serve::{ClientAddresses, GridFile};
 use chatroom_tls::{Credentials, Files, Identity, NodeNames, is_supported};
 use clap::Args;
@@ -100,7 +100,7 @@ pub(crate) fn read(files: &Files, nodes: NodeNames) -> Result<(Credentials, Iden
     }
     let credentials = Credentials::read(files).map_err(|error| Failure::denied(error, HINT))?;
     credentials.set_nodes(nodes);
-    if let Some(warning) = chatroom_serve::overdue_list(files, &credentials) {
+    if let Some(warning) = chatroom_host::parts::overdue_list(files, &credentials) {
         print_error(format!("warning: {warning}\n").as_bytes());
     }
     let identity = credentials.identity().map_err(|why| {

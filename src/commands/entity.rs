@@ -9,9 +9,9 @@ mod pending;
 
 use super::client_options::ClientOptions;
 use crate::people::escape::escape_untrusted;
-use chatroom_cli::failure::Failure;
 use chatroom_client::entities::{Code, Entities, Error, Filter, Summary};
 use chatroom_entity_protocol::without_marks;
+use chatroom_host::failure::Failure;
 use clap::{Args, Subcommand};
 use dead_letters::{Listing, Selection};
 use erase::Erase;

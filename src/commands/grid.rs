@@ -7,8 +7,8 @@ mod step;
 
 use super::connection::{Dialler, Stream, Tls};
 use super::servers::{address, connect_by, resolve_grid};
-use chatroom_serve::failure::Failure;
-use chatroom_serve::output::print_line;
+use chatroom_host::failure::Failure;
+use chatroom_host::output::print_line;
 use chatroom_serve::{ClientAddresses, GridCommand, GridFile};
 use clap::{ArgMatches, Args, Command, FromArgMatches, Subcommand};
 use std::io::{self, BufRead, BufReader, Write};

@@ -1,6 +1,6 @@
 //! Formats the status that servers report about themselves and their peers, as a table or as JSON.
 
-use chatroom_serve::format_ids;
+use chatroom_host::parts::format_ids;
 use serde_json::{Value, json};
 use std::fmt::Write as _;
 

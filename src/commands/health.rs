@@ -1,7 +1,7 @@
 //! `chatroom health`: reports whether a server is ready, as an exit status.
 
-use chatroom_serve::failure::Failure;
-use chatroom_serve::output;
+use chatroom_host::failure::Failure;
+use chatroom_host::output;
 use clap::Args;
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};

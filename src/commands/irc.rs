@@ -2,10 +2,10 @@
 
 use super::servers::ServersOrArguments;
 use crate::people::app::now;
-use chatroom_cli::failure::Failure;
-use chatroom_cli::logging::{self, LogFormat, Verbosity};
-use chatroom_cli::serve;
 use chatroom_driver::{Addresses, Observer, Outcome};
+use chatroom_host::failure::Failure;
+use chatroom_host::logging::{self, LogFormat, Verbosity};
+use chatroom_host::process;
 use chatroom_irc::{Config, Gateway, GatewayEvent};
 use chatroom_machine::{Event, Instant, Level, RemoteId};
 use chatroom_tls::{Layer, Rules, Secured};
@@ -93,7 +93,7 @@ impl Observer<Secured<Gateway>> for LogObserver {
 
 impl Irc {
     pub(crate) fn run(self) -> Result<ExitCode, Failure> {
-        serve::abort_on_panic();
+        process::abort_on_panic();
         let servers = &self.servers.0;
         let grid = servers.grid()?;
         let remotes = servers.addresses(grid.as_ref())?;
@@ -109,11 +109,15 @@ impl Irc {
             _ => {}
         }
         let hint = "set --tls-cert, or use --expose to allow unauthenticated clients; see `chatroom irc --help`";
-        serve::check_exposure(ip, self.expose || tls.is_some(), hint)?;
-        let stop = serve::stop()?;
+        process::check_exposure(ip, self.expose || tls.is_some(), hint)?;
+        let stop = process::stop()?;
         let log = logging::start(self.log, LogFormat::Text);
         if let Some((files, credentials, own)) = &tls {
-            chatroom_serve::watch_credentials(files.clone(), credentials.clone(), own.clone())?;
+            chatroom_host::parts::watch_credentials(
+                files.clone(),
+                credentials.clone(),
+                own.clone(),
+            )?;
         }
         let layer = tls.map(|(_, credentials, identity)| {
             let rules = Rules {
@@ -121,7 +125,6 @@ impl Irc {
                 links: None,
                 greeting: |_| String::new(),
                 allows: |_, _| true,
-                frames: false,
             };
             Layer::new(rules, credentials, |_, _, refusal| {
                 tracing::warn!("closed a connection: {refusal}");
@@ -142,7 +145,7 @@ impl Irc {
         let gateway = Secured::new(gateway, layer);
         let outcome = chatroom_runtime_smol::run(gateway, addresses, observer, &stop);
         drop(log);
-        match outcome.map_err(|error| serve::failure(&error))? {
+        match outcome.map_err(|error| process::failure(&error))? {
             Outcome::Done | Outcome::Unfinished => Ok(ExitCode::SUCCESS),
             Outcome::Crash => Ok(ExitCode::FAILURE),
         }

@@ -2,9 +2,9 @@
 
 use super::client_options::{ClientOptions, failure};
 use crate::people::escape::escape_untrusted;
-use chatroom_cli::failure::Failure;
 use chatroom_client::{Error, ErrorCode, Store, Txn};
-use chatroom_serve::input::duration;
+use chatroom_host::failure::Failure;
+use chatroom_host::input::duration;
 use clap::{Args, Subcommand};
 use std::ffi::OsString;
 use std::fmt::Write as _;

@@ -4,8 +4,8 @@
 //! like a built checkout. The folder gets its own copy of the executable, so that its `stopall`
 //! kills only servers started from there, and the grader's sandbox needs nothing outside it.
 
-use chatroom_cli::failure::Failure;
-use chatroom_cli::output;
+use chatroom_host::failure::Failure;
+use chatroom_host::output;
 use clap::Args;
 use std::ffi::OsString;
 use std::fs::{self, File};

@@ -60,7 +60,7 @@ mod top;
 #[cfg(all(unix, feature = "tools"))]
 mod up;
 
-use chatroom_serve::failure::Failure;
+use chatroom_host::failure::Failure;
 use clap::Subcommand;
 use std::process::ExitCode;
 

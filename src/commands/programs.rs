@@ -1,6 +1,6 @@
 //! Runs and checks the scripts of third-party servers: `build`, `process` and `stopall`.
 
-use chatroom_cli::failure::Failure;
+use chatroom_host::failure::Failure;
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::os::unix::fs::PermissionsExt;

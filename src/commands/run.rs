@@ -1,7 +1,7 @@
 //! `chatroom run`: runs an application of entities.
 
 use super::connection::Tls;
-use chatroom_serve::failure::Failure;
+use chatroom_host::failure::Failure;
 use clap::Args;
 use std::process::ExitCode;
 

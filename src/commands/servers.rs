@@ -1,8 +1,8 @@
 //! How every client names its servers: `--server`, or `--grid`.
 
 use super::connection::{Dialler, Stream, Tls};
+use chatroom_host::failure::Failure;
 use chatroom_serve::ClientAddresses;
-use chatroom_serve::failure::Failure;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 use std::io::ErrorKind;

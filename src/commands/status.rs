@@ -3,8 +3,8 @@
 use super::group::Group;
 use super::servers::ServersOrArguments;
 use super::status_query::StatusPoller;
-use chatroom_serve::failure::Failure;
-use chatroom_serve::output::print_line;
+use chatroom_host::failure::Failure;
+use chatroom_host::output::print_line;
 use clap::Args;
 use std::io::{IsTerminal, stdout};
 use std::process::ExitCode;

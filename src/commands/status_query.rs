@@ -3,7 +3,7 @@
 use super::connection::Dialler;
 use super::group::{Group, Member};
 use super::servers::Servers;
-use chatroom_serve::failure::Failure;
+use chatroom_host::failure::Failure;
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{SocketAddr, ToSocketAddrs};

@@ -19,11 +19,11 @@ mod written;
 
 use super::backup::open_entities;
 use chatroom_agents::Composition;
-use chatroom_cli::input::{duration, read, size, utf8};
 use chatroom_cli::sim::range;
+use chatroom_host::failure::Failure;
+use chatroom_host::input::{duration, read, size, utf8};
+use chatroom_host::output::print_line;
 use chatroom_run::Program;
-use chatroom_serve::failure::Failure;
-use chatroom_serve::output::print_line;
 use chatroom_serve::{GridFile, agents};
 use chatroom_sim::plan::{MAX_TEXT, Plan};
 use chatroom_sim_entities::{Acceptance, Backup, Counterexample, Limit};

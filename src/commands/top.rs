@@ -2,9 +2,9 @@
 
 use super::servers::ServersOrArguments;
 use super::status_query::StatusPoller;
-use chatroom_cli::failure::Failure;
-use chatroom_cli::output::print_line;
-use chatroom_cli::sim::duration;
+use chatroom_host::failure::Failure;
+use chatroom_host::input::duration;
+use chatroom_host::output::print_line;
 use clap::Args;
 use crossterm::event::{self, Event, KeyCode, KeyEventKind, KeyModifiers};
 use ratatui::DefaultTerminal;

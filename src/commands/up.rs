@@ -7,11 +7,11 @@ use super::cert::{ROLES, known_role};
 use super::connection;
 use super::{programs, replay};
 use chatroom_agents::flaws::Flaw;
-use chatroom_cli::failure::Failure;
-use chatroom_cli::input;
-use chatroom_cli::order::Order;
-use chatroom_cli::output;
-use chatroom_cli::serve::{self, LIMITS, Runtime};
+use chatroom_host::failure::Failure;
+use chatroom_host::input;
+use chatroom_host::order::Order;
+use chatroom_host::output;
+use chatroom_host::process::{self, LIMITS, Runtime};
 use chatroom_serve::{Choice, ClientAddresses};
 use chatroom_tls::{Credentials, Files, Holder, NodeNames, Role};
 use chatroom_up::{
@@ -132,7 +132,7 @@ pub(crate) struct Up {
 
 impl Up {
     pub(crate) fn run(&self) -> Result<ExitCode, Failure> {
-        let stop = serve::stop()?;
+        let stop = process::stop()?;
         if let Some(file) = &self.script {
             return script::run(file, self.foreign.as_deref(), self.port, stop.source());
         }

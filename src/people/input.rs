@@ -13,7 +13,7 @@ impl InvalidLine {
 
     /// Prints the error. The other lines are sent all the same.
     pub(crate) fn report(&self) {
-        chatroom_serve::output::print_error(format!("error: {}\n", self.0).as_bytes());
+        chatroom_host::output::print_error(format!("error: {}\n", self.0).as_bytes());
     }
 }
 

@@ -4,7 +4,6 @@
 
 mod agents;
 mod entities;
-mod moved;
 mod samples;
 #[path = "../server/mod.rs"]
 mod server;

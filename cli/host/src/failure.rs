@@ -55,7 +55,6 @@ impl Failure {
     }
 
     /// Prints the message as a warning, with the hint, on standard error.
-    #[doc(hidden)]
     pub fn warn(&self) {
         let text = format!("warning: {}\nhint: {}\n", self.message, self.hint);
         stderr::print_error(text.as_bytes());

@@ -13,9 +13,11 @@
 
 #[cfg_attr(not(unix), allow(dead_code, reason = "only a server is set up"))]
 mod aliases;
+pub mod commit_by;
 pub mod failure;
 pub mod input;
 pub mod logging;
+pub mod order;
 pub mod output;
 pub mod own;
 #[doc(hidden)]
@@ -29,12 +31,6 @@ mod shell;
 mod stderr;
 mod subcommand;
 pub mod switch;
-
-// Only chatroom-cli and chatroom-serve use these option values. Both released them, as one type.
-#[doc(hidden)]
-pub mod commit_by;
-#[doc(hidden)]
-pub mod order;
 
 #[cfg(unix)]
 mod addresses;

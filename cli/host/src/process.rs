@@ -79,7 +79,6 @@ thread_local! {
 
 /// Runs `call` and catches its panic, which then does not abort the process. Returns whether `call`
 /// returned normally.
-#[doc(hidden)]
 pub fn guard(call: &mut dyn FnMut()) -> bool {
     let was_guarded = IS_GUARDED.replace(true);
     let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(call));

@@ -197,7 +197,6 @@ impl Tls {
             greeting: |id| format!("ping {id}\n"),
             // The protocols know which role a command needs.
             allows: |_, _| true,
-            frames: false,
         };
         let tls = ServerTls {
             files,
@@ -288,8 +287,7 @@ impl Collector for ServerTls {
     }
 }
 
-/// The metric of the certificate of `chatroom run`. This is not a stable interface.
-#[doc(hidden)]
+/// The metric of the certificate of `chatroom run`.
 #[derive(Debug)]
 pub struct SupervisorCertificate(pub Credentials);
 

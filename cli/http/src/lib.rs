@@ -1,8 +1,5 @@
 //! The HTTP gateway of entities, which are small durable states with a type and a key.
 //!
-//! **This crate is internal.** What it gains from version 0.1.5 on is not offered to users, and may
-//! change in any release. What earlier releases have offered stays.
-//!
 //! `POST /Type/key/handler` calls a handler, and `GET /Type/key/events` streams an entity's events.
 //! docs/reference/http.md has all routes.
 //! One thread serves all HTTP connections and one connection to a server, so requests that arrive
@@ -36,16 +33,13 @@ mod tls;
 mod unsent;
 mod upstream;
 
-#[doc(hidden)]
 pub use application::{Application, Reply};
 pub use options::Options;
-#[doc(hidden)]
 pub use tls::Https;
 
 use chatroom_client::Config;
-use chatroom_tls::Files;
 use std::rc::Rc;
-use std::sync::{Arc, mpsc};
+use std::sync::mpsc;
 use std::{io, thread};
 use tokio::sync::watch;
 
@@ -78,32 +72,11 @@ impl Drop for Gateway {
 /// Starts a gateway to `servers` on a new thread, or returns `None` if `options` has no address.
 /// The servers need not be up yet. Raises the process's soft limit on open files if necessary.
 ///
-/// With `tls`, the gateway serves HTTPS with that certificate. It then admits only clients with a
-/// certificate of the same grid as the client certificate in `servers`.
-///
-/// This gateway knows no application, so unlike that of `chatroom run` it asks no hook.
+/// With `https`, the gateway serves HTTPS. `application` provides the manifest and the hook.
 ///
 /// # Errors
 /// The address is in use, or would expose plain HTTP to other hosts; or a file can't be used.
 pub fn start(
-    options: &Options,
-    servers: Config,
-    tls: Option<&Files>,
-) -> io::Result<Option<Gateway>> {
-    let application = Application::new(|_, _| ());
-    application.set_manifest(Arc::default());
-    start_with(
-        options,
-        servers,
-        tls.cloned().map(Https::Mutual),
-        application,
-    )
-}
-
-/// Like [`start`], for an application that may have a manifest and a hook. This is not a stable
-/// interface.
-#[doc(hidden)]
-pub fn start_with(
     options: &Options,
     servers: Config,
     https: Option<Https>,

@@ -1,9 +1,6 @@
 //! What an application declares: the [`Manifest`] that its worker sends, and the dates of its
 //! [schedules](next_date). The supervisor, the simulator and the Rust SDK share these rules.
 //!
-//! **This crate is internal.** What it gains from version 0.1.5 on is not offered to users, and may
-//! change in any release. What earlier releases have offered stays.
-//!
 //! Chatroom's crates depend on its exact version, and none has its types in a public API.
 
 mod kind;

@@ -25,8 +25,8 @@ use chatroom_entity_protocol::limits::MAX_PAYLOAD;
 use chatroom_entity_protocol::{
     Assignment, Code, Effect, FromWorker, Hello, MANIFEST, Origin, Outcome, Task, TaskId, ToWorker,
 };
+use chatroom_host::output::shell_word;
 use chatroom_manifest::Manifest;
-use chatroom_serve::output::shell_word;
 use leases::{End, Leases, Verdict};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;

@@ -9,7 +9,7 @@
 //! The reaper also kills a session at a deadline, so that a worker can't outlast the leases of its
 //! background tasks while the supervisor is paused.
 
-use chatroom_serve::failure::Failure;
+use chatroom_host::failure::Failure;
 use rustix::process::{
     Pid, Signal, getpid, kill_process, kill_process_group, setsid, test_kill_process_group,
 };

@@ -1,7 +1,7 @@
 //! Wakes the supervisor's thread for signals, and for the results of blocking work on other threads.
 
-use chatroom_serve::failure::Failure;
-use chatroom_serve::process::LIMITS;
+use chatroom_host::failure::Failure;
+use chatroom_host::process::LIMITS;
 use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGTERM};
 use signal_hook::{flag, low_level::pipe};
 use std::io::{self, IsTerminal, Read, Write};

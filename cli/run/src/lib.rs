@@ -1,8 +1,5 @@
 //! Implements `chatroom run`, the supervisor of an application of entities.
 //!
-//! **This crate is internal.** What it gains from version 0.1.5 on is not offered to users, and may
-//! change in any release. What earlier releases have offered stays.
-//!
 //! An *entity* is a small durable state with a type and a key. Servers store entities and their
 //! pending calls, while the application's code runs in *worker* processes. The supervisor starts the
 //! workers, relays calls between them and the servers, and keeps a faulty call from harming others.
@@ -32,7 +29,6 @@ mod workers;
 
 pub use program::{Mode, Program};
 // These work only in the program `chatroom`, whose other subcommands they start.
-#[doc(hidden)]
 pub use {
     children::{IN_SESSION, exec_in_session},
     options::Options,

@@ -1,8 +1,8 @@
 //! The options of `chatroom run`.
 
-use chatroom_serve::input::duration;
-use chatroom_serve::logging::{LogFormat, Verbosity};
-use chatroom_serve::process::Runtime;
+use chatroom_host::input::duration;
+use chatroom_host::logging::{LogFormat, Verbosity};
+use chatroom_host::process::Runtime;
 use clap::{Args, value_parser};
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;

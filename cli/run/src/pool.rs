@@ -36,8 +36,8 @@ use chatroom_entity_protocol::limits::{MAX_CRASHES, MAX_REPORT};
 use chatroom_entity_protocol::{
     CallEffects, Code, Effect, FromWorker, Hello, MANIFEST, OriginKind, Outcome, Report, TaskId,
 };
+use chatroom_host::output::shell_word;
 use chatroom_manifest::{Manifest, next_date};
-use chatroom_serve::output::shell_word;
 pub(crate) use claims::Claim;
 use claims::Claims;
 use mains::Mains;

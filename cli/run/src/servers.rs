@@ -3,8 +3,8 @@
 use crate::children::Children;
 use crate::folder::Folder;
 use crate::options::Options;
-use chatroom_serve::failure::Failure;
-use chatroom_serve::process::LIMITS;
+use chatroom_host::failure::Failure;
+use chatroom_host::process::LIMITS;
 use clap::ValueEnum;
 use rustix::process::{Pid, Signal, kill_process};
 use std::process::{Child, Command};

@@ -2,9 +2,10 @@
 
 use crate::options::{AttachOptions, Options};
 use chatroom_client::{Config, Tls};
+use chatroom_host::failure::Failure;
+use chatroom_host::parts::watch_credentials;
 use chatroom_http::Https;
-use chatroom_serve::failure::Failure;
-use chatroom_serve::{ClientAddresses, GridFile, Serve, watch_credentials};
+use chatroom_serve::{ClientAddresses, GridFile, Serve};
 use chatroom_tls::{Credentials, Files, Holder, Identity, Role};
 use clap::{Args, Command};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};

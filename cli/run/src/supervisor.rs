@@ -15,14 +15,14 @@ use crate::site::Site;
 use crate::types::{Registrar, Registration, all_types};
 use crate::upgrades::Upgrades;
 use crate::watch::Watch;
+use chatroom_host::failure::Failure;
+use chatroom_host::logging::{self, Verbosity};
+use chatroom_host::metrics::serve_collectors;
+use chatroom_host::output::{print_line, shell_path, shell_word};
+use chatroom_host::parts::SupervisorCertificate;
+use chatroom_host::process::LIMITS;
 use chatroom_http::{Application, Gateway, Reply};
 use chatroom_manifest::{Manifest, Type};
-use chatroom_serve::SupervisorCertificate;
-use chatroom_serve::failure::Failure;
-use chatroom_serve::logging::{self, Verbosity};
-use chatroom_serve::metrics::serve_collectors;
-use chatroom_serve::output::{print_line, shell_path, shell_word};
-use chatroom_serve::process::LIMITS;
 use chatroom_tls::{Credentials, Files, Identity};
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
@@ -176,7 +176,7 @@ pub fn run(
         supervisor.servers = Servers::new(folder, options, &children);
     }
     let site = &supervisor.site;
-    let gateway = chatroom_http::start_with(
+    let gateway = chatroom_http::start(
         &options.http.with_application(application),
         site.config.clone(),
         site.https(options),

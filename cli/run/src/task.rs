@@ -2,7 +2,7 @@
 
 use crate::pool::Claim;
 use chatroom_entity_protocol::{self as protocol, Fields, OriginKind};
-use chatroom_serve::output::shell_word;
+use chatroom_host::output::shell_word;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::rc::Rc;
 

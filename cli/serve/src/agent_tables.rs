@@ -1,8 +1,8 @@
 //! The agents (named, replicated state machines) in a cluster's configuration file, the *grid's
 //! file*: its `[agent.NAME]` TOML tables.
 
-use crate::failure::Failure;
 use chatroom_agents::{AgentSpec, AgentType, Composition};
+use chatroom_host::failure::Failure;
 use chatroom_host::parts::{Source, closest, scalar};
 use std::collections::{BTreeMap, BTreeSet};
 use toml::Spanned;

@@ -4,19 +4,19 @@
 pub use crate::agent_types::{register, types};
 
 use crate::agent_types::guarded;
-use crate::failure::Failure;
 use crate::grid_command::GridCommand;
 use crate::grid_file::GridFile;
-use crate::output;
-use crate::process;
 use crate::protocols;
 use crate::replay::replay;
 use crate::serve::Serve;
 use chatroom_agents::{AgentType, Agents};
+use chatroom_host::failure::Failure;
+use chatroom_host::output;
 use chatroom_host::parts::{
     check_environment, hide_options, read_options, recordings, refuse_options, replay_command,
     serve_command,
 };
+use chatroom_host::process;
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches, value_parser};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;

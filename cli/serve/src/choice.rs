@@ -1,6 +1,6 @@
 //! The table of all protocols. A new one is one more entry here.
 
-use crate::order::Order;
+use chatroom_host::order::Order;
 use clap::ValueEnum;
 
 /// Passes the table of all protocols to the macro `$user`, which expands only the columns that it
@@ -84,11 +84,6 @@ macro_rules! choice {
 protocols!(choice);
 
 impl Choice {
-    /// An alias of [`Kv`](Self::Kv), under the name that `chatroom-up` released.
-    #[doc(hidden)]
-    #[allow(non_upper_case_globals, reason = "it was a variant")]
-    pub const KeyValue: Self = Self::Kv;
-
     /// Returns whether this protocol keeps state on disk, and so accepts `--state`.
     #[must_use]
     pub fn stores(self) -> bool {

@@ -1,11 +1,11 @@
 //! What a client needs from a grid's file: the protocol, and where each server accepts commands.
 
 use crate::choice::Choice;
-use crate::failure::Failure;
 use crate::grid_file::GridFile;
 use crate::protocol_options::Frame;
 use crate::serve::Serve;
 use chatroom_driver::Remote;
+use chatroom_host::failure::Failure;
 use chatroom_host::parts::client_address;
 use chatroom_tls::{Files, NodeNames};
 use std::net::SocketAddr;

@@ -3,15 +3,15 @@
 //! A grid's TOML file lists the servers and the agents that they replicate.
 
 use crate::choice::Choice;
-use crate::failure::Failure;
 use crate::grid_file::{self, GridFile};
-use crate::input::duration;
-use crate::output;
 use crate::protocols;
 use crate::serve::Serve;
 use crate::what_if::{Replayer, WhatIf};
 use chatroom_agents::{AgentType, Composition};
 use chatroom_core::MAX_SERVERS;
+use chatroom_host::failure::Failure;
+use chatroom_host::input::duration;
+use chatroom_host::output;
 use clap::{ArgMatches, Args, Subcommand};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

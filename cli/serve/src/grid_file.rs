@@ -1,9 +1,9 @@
 //! The file of a grid: what the host reads of it, the options of our protocols, and the agents.
 
 use crate::agent_tables::AgentTables;
-use crate::failure::Failure;
 use crate::serve::Serve;
 use chatroom_agents::{AgentType, Composition};
+use chatroom_host::failure::Failure;
 use chatroom_host::parts::{self, Source, without_environment};
 use chatroom_tls::NodeNames;
 use clap::Command;
@@ -75,7 +75,6 @@ impl GridFile {
     }
 
     /// Warns if a group agent raises the memory that the other agents need.
-    #[doc(hidden)]
     pub fn warn_of_group_agents(&self) {
         if let Some(name) = self.agents.group_agent(&crate::agent_types::types()) {
             let failure = Failure::usage(
@@ -153,7 +152,6 @@ impl GridFile {
     }
 }
 
-#[doc(hidden)]
 impl AsRef<parts::GridFile> for GridFile {
     fn as_ref(&self) -> &parts::GridFile {
         &self.host

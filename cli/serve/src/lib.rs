@@ -1,8 +1,7 @@
 //! `chatroom serve`: the catalogue of Chatroom's protocols, on the host that runs each of them as a
 //! process. A program with custom [agents](chatroom_agents::Agent) calls [`agents::main`].
 //!
-//! This crate re-exports [`chatroom_host`]. A program for a protocol of your own needs only that
-//! crate, which builds much faster.
+//! A program for a protocol of your own needs only [`chatroom_host`], which builds much faster.
 #![forbid(unsafe_code)]
 #![deny(missing_docs)]
 // These macros panic if the stream is closed. Use `output` to print.
@@ -40,27 +39,14 @@ mod supervisor;
 #[cfg(unix)]
 mod what_if;
 
-#[doc(inline)]
-pub use chatroom_host::{commit_by, order};
-pub use chatroom_host::{failure, input, logging, main, output, own, switch};
+pub use chatroom_host::main;
 pub use choice::Choice;
 pub use replay::replay;
 
 #[cfg(unix)]
-#[doc(hidden)]
-pub use chatroom_host::parts::SupervisorCertificate;
-#[cfg(unix)]
-#[doc(inline)]
-pub use chatroom_host::parts::{
-    check_environment, default_state_directory, format_ids, overdue_list, parse_grid_name,
-    watch_credentials, without_empty_variables,
-};
-#[cfg(unix)]
-pub use chatroom_host::{metrics, process, signals};
-#[cfg(unix)]
 pub use client_addresses::ClientAddresses;
 #[cfg(unix)]
-pub use grid_command::{GridCommand, GridCommand as Grid, Simulator};
+pub use grid_command::{GridCommand, Simulator};
 #[cfg(unix)]
 pub use grid_file::GridFile;
 #[cfg(unix)]

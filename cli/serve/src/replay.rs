@@ -1,9 +1,9 @@
 //! Replays recordings whose headers have the chat's options.
 
-use crate::failure::Failure;
 use crate::settings::chat_options;
 use chatroom_chat::Options;
 use chatroom_core::Protocol;
+use chatroom_host::failure::Failure;
 use std::path::PathBuf;
 use std::process::ExitCode;
 

@@ -1,13 +1,13 @@
 //! The command `chatroom serve`: the host's options, and those of our protocols.
 
 use crate::choice::Choice;
-use crate::failure::Failure;
 use crate::grid_file::GridFile;
 use crate::protocol_options::ProtocolOptions;
 use crate::settings::ChatLimits;
 use crate::supervisor::{Calls, Recovery};
 use chatroom_agents::AgentType;
 use chatroom_core::{Node, Protocol};
+use chatroom_host::failure::Failure;
 use chatroom_host::parts::{self, ServeCommand, Service};
 use clap::{ArgMatches, Args, Command, FromArgMatches};
 use std::fmt::Display;
@@ -123,7 +123,7 @@ impl Serve {
     }
 
     /// Runs a custom node until a signal or a crash stops it. `make` builds the node from the
-    /// server's id, the number of servers and the [incarnation](crate::process::incarnation()).
+    /// server's id, the number of servers and the [incarnation](chatroom_host::process::incarnation()).
     /// `state` is the directory for the node's files. The options for limits and timeouts have no
     /// effect.
     ///

@@ -1,10 +1,10 @@
 //! Hands a protocol to the host, with the options that the host does not know.
 
-use crate::failure::Failure;
 use crate::protocol_options::{Durability, Frame};
 use crate::serve::Serve;
 use crate::settings::chat_lines;
 use chatroom_core::{Node, Protocol};
+use chatroom_host::failure::Failure;
 use chatroom_host::parts::Service;
 use std::process::ExitCode;
 

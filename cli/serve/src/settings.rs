@@ -1,11 +1,8 @@
 //! The settings of a chat server, in the header of a recording.
 
-pub use chatroom_host::parts::has_agents;
-pub use chatroom_host::parts::settings::{VERSION, WITHOUT_LIMITS, unknown};
-
-use crate::failure::Failure;
-use crate::input::size;
 use chatroom_chat::{Config, Limits, Options};
+use chatroom_host::failure::Failure;
+use chatroom_host::input::size;
 use chatroom_host::parts::settings;
 use clap::Args;
 
@@ -73,7 +70,7 @@ pub fn header(config: &Config) -> String {
 /// Parses the header of a recording into the configuration and the version that wrote it.
 ///
 /// Lines are found by their names. A setting without a line has its default, and lines that this
-/// version does not know are skipped: see [`unknown`].
+/// version does not know are skipped: see [`settings::unknown`].
 ///
 /// # Errors
 /// Describes the first invalid value, or the line that is missing.
@@ -94,7 +91,7 @@ mod tests {
         let text = header(&config);
         assert!(text.contains("\nmax-log 123456\nheartbeat "), "{text}");
         assert_eq!(parse(text.as_bytes()).unwrap().0.protocol.log, 123_456);
-        assert!(unknown(text.as_bytes()).is_empty());
+        assert!(settings::unknown(text.as_bytes()).is_empty());
         assert!(parse(text.replace("123456", "much").as_bytes()).is_err());
     }
 }

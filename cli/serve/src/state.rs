@@ -1,7 +1,7 @@
 //! Keeps a server from ignoring the log that another form of its protocol has written.
 
-use crate::commit_by::CommitBy;
-use crate::failure::Failure;
+use chatroom_host::commit_by::CommitBy;
+use chatroom_host::failure::Failure;
 use std::fs;
 use std::path::Path;
 

@@ -4,8 +4,8 @@
 //! An agent's code may be the user's own.
 
 use crate::agent_types;
-use crate::failure::Failure;
 use chatroom_agents::{AgentType, Composition, Supervisor};
+use chatroom_host::failure::Failure;
 use chatroom_host::parts::{self, guard};
 use clap::Args;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};

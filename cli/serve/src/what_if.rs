@@ -1,7 +1,7 @@
 //! The options of `grid what-if`, which a program with a simulator carries out.
 
-use crate::failure::Failure;
 use chatroom_agents::Composition;
+use chatroom_host::failure::Failure;
 use clap::{Args, ValueEnum};
 use std::path::PathBuf;
 use std::process::ExitCode;

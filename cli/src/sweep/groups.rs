@@ -1,7 +1,7 @@
 //! Groups the failures of `sweep --keep-going` by their property and the place of the assertion.
 
-use crate::failure::Failure;
-use crate::output::print_line;
+use chatroom_host::failure::Failure;
+use chatroom_host::output::print_line;
 use chatroom_sim::observer::Violation;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

@@ -2,9 +2,6 @@
 //! the user can inject faults into servers and links; it can run elsewhere; or it can be a past
 //! run, from recordings or the trace of a simulation.
 //!
-//! **This crate is internal.** What it gains from version 0.1.5 on is not offered to users, and may
-//! change in any release. What earlier releases have offered stays.
-//!
 //! [`chatroom_agents`] defines the terms for agents, such as shards and buckets.
 //!
 //! One thread runs the relays between the servers, the connections to the servers, and the web
@@ -49,7 +46,6 @@ mod web_socket;
 pub use agents::shop_server::{SERVE_SHOP, serve_shop};
 pub use networks::Networks;
 pub use recorded_event::RecordedEvent;
-#[doc(hidden)]
 pub use script::Script;
 pub use settings::{Foreign, Protocol, Settings, Source, Started, Watched};
 
@@ -98,7 +94,6 @@ pub fn run_with_flaw(
 ///
 /// # Errors
 /// As `run`.
-#[doc(hidden)]
 pub fn run_script(
     script: Script,
     protocol: Protocol,

@@ -19,8 +19,7 @@ use std::io;
 use std::os::unix::net::UnixStream;
 use std::rc::Rc;
 
-/// A script that a master runs. Only for `chatroom up`, since the records may change in any release.
-#[doc(hidden)]
+/// A script that a master runs.
 #[derive(Debug)]
 pub struct Script {
     pub(crate) name: String,

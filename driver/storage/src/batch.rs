@@ -89,7 +89,6 @@ impl Batch {
     /// Makes this the batch that a driver would have taken if it had stopped earlier. `keep` gets each
     /// volume and its number of records, and returns how many remain. This is for simulating a crash:
     /// the batch must not be [finished](Batcher::finish).
-    #[doc(hidden)]
     pub fn truncate(&mut self, keep: impl Fn(VolumeId, usize) -> usize) {
         for part in self.parts.iter_mut().filter(|part| part.chunk.is_none()) {
             let count = keep(part.volume, part.count);

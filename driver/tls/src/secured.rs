@@ -46,9 +46,6 @@ pub struct Rules {
     /// word. A command runs only if both this filter and the machine allow it. Administrators
     /// bypass the filter.
     pub allows: fn(Role, &[u8]) -> bool,
-    /// Ignored, and kept for compatibility. The inner machine splits its input into commands
-    /// itself.
-    pub frames: bool,
 }
 
 /// Why a connection was refused or closed.
@@ -253,7 +250,6 @@ impl Layer {
             links,
             greeting,
             allows,
-            frames: _,
         } = &self.rules;
         let Some(session) = find(&mut self.sessions, conn) else {
             return Ok(());

@@ -36,7 +36,6 @@ fn servers_and_clients_communicate_and_keep_the_contract() {
             links: Some(LINKS),
             greeting: |id| format!("ping {id}\n"),
             allows: |_, _| true,
-            frames: false,
         };
         let layer = Layer::new(rules, node, |_, _, refusal| panic!("{refusal}"));
         let server = Secured::new(ChatServer::new(config).unwrap(), Some(layer));

@@ -22,7 +22,6 @@ fn converse(record: usize, pieces: &[usize], flip: Option<usize>) -> String {
         links: Some(LINKS),
         greeting: |id| format!("ping {id}\n"),
         allows: |_, _| true,
-        frames: false,
     };
     let layer = Layer::new(rules, node.clone(), |_, _, _| {});
     let server = ChatServer::new(Config::new(0, 1)).unwrap();

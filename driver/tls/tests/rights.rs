@@ -92,7 +92,6 @@ fn only_administrators() {
             links: None,
             greeting: |_| String::new(),
             allows: |_, _| true,
-            frames: false,
         };
         let (refuse, refusals) = mpsc::channel();
         let layer = Layer::new(rules, node.clone(), move |_, _, refusal| {

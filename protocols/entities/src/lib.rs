@@ -1,9 +1,6 @@
 //! The protocol of entities as types: each message with its one parser and its one encoder, and
 //! each limit once. docs/reference/entity-protocol.md specifies it.
 //!
-//! **This crate is internal.** What it gains from version 0.1.5 on is not offered to users, and may
-//! change in any release. What earlier releases have offered stays.
-//!
 //! Its enums are exhaustive on purpose, so that the compiler names every place that lacks a new
 //! variant. Chatroom's crates depend on its exact version, and none has its types in a public API.
 //! Applications use `chatroom-entity`.

@@ -4,9 +4,9 @@
 mod script;
 
 use chatroom_chat_world::chat::{self, ChatServers, server};
-use chatroom_cli::output::exit_with;
 use chatroom_cli::sim::{Replay, Run, Shrink, Trace};
 use chatroom_cli::sweep::{Merge, SweepSeeds};
+use chatroom_host::output::exit_with;
 use clap::Parser;
 use std::process::ExitCode;
 

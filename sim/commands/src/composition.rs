@@ -5,10 +5,10 @@
 
 use crate::program;
 use chatroom_agents::Composition;
-use chatroom_cli::failure::Failure;
-use chatroom_cli::output::print_line;
 use chatroom_cli::output_format::OutputFormat;
 use chatroom_cli::sim::{read_plan, report_failure};
+use chatroom_host::failure::Failure;
+use chatroom_host::output::print_line;
 use chatroom_serve::{GridFile, agents};
 use chatroom_sim::generate::Profile;
 use chatroom_sim::plan::MAX_HOSTS;

@@ -1,9 +1,10 @@
 //! `chatroom sim explore`: tries every order of a few events on a small grid.
 
 use super::{ServerOptions, program};
-use chatroom_cli::failure::Failure;
-use chatroom_cli::output::{print_line, shell_path};
-use chatroom_cli::sim::{Failures, duration, write_error};
+use chatroom_cli::sim::{Failures, write_error};
+use chatroom_host::failure::Failure;
+use chatroom_host::input::duration;
+use chatroom_host::output::{print_line, shell_path};
 use chatroom_sim::explore::{
     AnyModel, Bounds, Found, Limit, MAX_EVENTS, MAX_SERVERS, Path, Reduction, Report, Start, Walked,
 };

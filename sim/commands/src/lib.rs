@@ -25,13 +25,13 @@ pub use crate::composition::simulate;
 use crate::simulations::{Protocol, Simulation};
 #[cfg(unix)]
 pub use crate::what_if::what_if;
-use chatroom_cli::commit_by::CommitBy;
-use chatroom_cli::failure::Failure;
-use chatroom_cli::input::{read, utf8};
-use chatroom_cli::order::Order;
-use chatroom_cli::output::print_line;
 use chatroom_cli::sim::{CheckDeterminism, Replay, Run, Shrink, Trace, read_plan};
 use chatroom_cli::sweep::{Merge, SweepSeeds};
+use chatroom_host::commit_by::CommitBy;
+use chatroom_host::failure::Failure;
+use chatroom_host::input::{read, utf8};
+use chatroom_host::order::Order;
+use chatroom_host::output::print_line;
 use chatroom_serve::Choice;
 use chatroom_sim::explore::{self as explorer, AnyModel};
 use chatroom_sim::plan::{MAX_TEXT, Plan};

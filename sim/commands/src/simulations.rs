@@ -3,7 +3,7 @@
 //! The *explorer* is the model checker. A *driver* does the I/O for a server's logic.
 
 use crate::InjectedBug;
-use chatroom_cli::commit_by::CommitBy;
+use chatroom_host::commit_by::CommitBy;
 #[cfg(unix)]
 use chatroom_process::Driven;
 use chatroom_serve::Choice;

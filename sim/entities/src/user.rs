@@ -24,7 +24,6 @@ mod workload;
 mod world;
 
 pub use backup::Backup;
-#[doc(hidden)]
 pub use console::PrivateFiles;
 pub use coverage::Coverage;
 pub use limits::Limit;

@@ -4,7 +4,7 @@ use super::agents::save_temporarily;
 use super::file::{self, Contents, Reader, invalid};
 use crate::commands::client_options::ClientOptions;
 use chatroom_agents::backup::Manifest;
-use chatroom_cli::failure::Failure;
+use chatroom_host::failure::Failure;
 use chatroom_sim_entities::Backup;
 use std::path::Path;
 use std::time::UNIX_EPOCH;

@@ -10,7 +10,7 @@
 use super::draft::Draft;
 use crate::commands::disk_usage::DiskUsage;
 use chatroom_agents::backup::Manifest;
-use chatroom_cli::failure::Failure;
+use chatroom_host::failure::Failure;
 use chatroom_machine::RECORD_MAX;
 use chatroom_paxos::{KeyValue, StateMachine};
 use crc32c::{crc32c, crc32c_append};

@@ -1,6 +1,6 @@
 //! Reports on standard error how far a long transfer has got.
 
-use chatroom_serve::output::print_error;
+use chatroom_host::output::print_error;
 use std::time::{Duration, Instant};
 
 const INTERVAL: Duration = Duration::from_secs(2);

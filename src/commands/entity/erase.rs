@@ -3,8 +3,8 @@
 use super::{Stop, print};
 use crate::commands::client_options::ClientOptions;
 use chatroom_client::entities::Entities;
-use chatroom_serve::input::duration;
-use chatroom_serve::output::print_error;
+use chatroom_host::input::duration;
+use chatroom_host::output::print_error;
 use clap::Args;
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -3,8 +3,8 @@
 use super::{Stop, print};
 use crate::commands::client_options::ClientOptions;
 use chatroom_client::entities::{Code, Comparison, Entities, Error, Find};
+use chatroom_host::output::print_error;
 use chatroom_manifest::Kind;
-use chatroom_serve::output::print_error;
 use clap::Args;
 use serde_json::Value;
 

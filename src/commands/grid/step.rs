@@ -1,6 +1,6 @@
 //! The steps of a change, as a server replies to `@grid plan`.
 
-use chatroom_serve::failure::Failure;
+use chatroom_host::failure::Failure;
 use std::fmt;
 
 /// What a step does, as far as this command decides by it.

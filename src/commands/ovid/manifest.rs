@@ -4,7 +4,7 @@
 //! say what has changed in the configuration, and find its data in another folder. Earlier releases
 //! wrote none.
 
-use chatroom_serve::failure::Failure;
+use chatroom_host::failure::Failure;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};

@@ -12,10 +12,12 @@ mod terminal;
 
 use chatroom_agents::{Agents, Composition, Mistake};
 use chatroom_core::{Config, Node, ServiceList, Services};
-use chatroom_serve::failure::Failure;
-use chatroom_serve::logging::Verbosity;
-use chatroom_serve::process::Runtime;
-use chatroom_serve::{Serve, default_state_directory, input};
+use chatroom_host::failure::Failure;
+use chatroom_host::input;
+use chatroom_host::logging::Verbosity;
+use chatroom_host::parts::default_state_directory;
+use chatroom_host::process::Runtime;
+use chatroom_serve::Serve;
 use clap::{Args, ValueEnum};
 use configuration::Configuration;
 use limits::{MAX_MISTAKES, MAX_SIZE, abridge};

@@ -9,7 +9,7 @@ use super::agents::REPLICA_TYPES;
 use super::limits::abridge;
 use super::manifest::{Manifest, Replica};
 use chatroom_agents::Composition;
-use chatroom_serve::failure::Failure;
+use chatroom_host::failure::Failure;
 use std::collections::BTreeMap;
 use std::fs;
 use std::net::SocketAddr;

@@ -2,7 +2,7 @@
 
 use crate::people::escape::escape_untrusted;
 use chatroom_driver::{Events, Interest, PollMode, Poller};
-use chatroom_serve::output::{print_error, print_line};
+use chatroom_host::output::{print_error, print_line};
 use std::io::{self, BufRead, BufReader, IsTerminal, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;

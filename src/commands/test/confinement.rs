@@ -10,7 +10,7 @@
 ))]
 mod linux;
 
-use chatroom_serve::failure::Failure;
+use chatroom_host::failure::Failure;
 use chatroom_sim_entities::ApplicationTest;
 #[cfg(all(
     target_os = "linux",
@@ -132,7 +132,7 @@ pub(crate) fn exec_confined() -> Result<ExitCode, Failure> {
     match (entered, words.next()) {
         (Ok(()), None) => Ok(ExitCode::SUCCESS),
         (Err(error), None) => {
-            chatroom_serve::output::print_line(error)?;
+            chatroom_host::output::print_line(error)?;
             Ok(ExitCode::FAILURE)
         }
         (Ok(()), Some(program)) => {

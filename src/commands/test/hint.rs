@@ -2,7 +2,7 @@
 
 use super::old::Old;
 use super::{HANG_AFTER, Test, is_under_simulate};
-use chatroom_serve::output::{shell_path, shell_word};
+use chatroom_host::output::{shell_path, shell_word};
 use chatroom_sim_entities::Counterexample;
 use std::path::{self, Path};
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! Lets a test clean up after a signal, before that ends the process.
 
 use chatroom_driver::Stop;
-use chatroom_serve::signals;
+use chatroom_host::signals;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::{flag, low_level};
 use std::io::{self, Read};

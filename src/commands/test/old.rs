@@ -3,7 +3,7 @@
 use super::export::Export;
 use super::git::Git;
 use super::is_python;
-use chatroom_serve::failure::Failure;
+use chatroom_host::failure::Failure;
 use std::ffi::OsString;
 use std::fs;
 use std::path::{Component, Path, PathBuf};

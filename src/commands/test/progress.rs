@@ -1,6 +1,6 @@
 //! Shows on standard error how far long work has got.
 
-use chatroom_serve::output::print_error;
+use chatroom_host::output::print_error;
 use std::io::{self, IsTerminal};
 use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};

@@ -2,8 +2,8 @@
 
 use super::cannot_show;
 use crate::commands::lab;
-use chatroom_cli::failure::Failure;
-use chatroom_cli::output;
+use chatroom_host::failure::Failure;
+use chatroom_host::output;
 use chatroom_serve::Choice;
 use chatroom_up::Script;
 use clap::ValueEnum;

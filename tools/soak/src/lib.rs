@@ -14,7 +14,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 /// # Errors
 /// If the text is not such a duration.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    let duration = chatroom_cli::sim::duration(text)?;
+    let duration = chatroom_host::input::duration(text)?;
     if !(1..=7 * 24 * 3600).contains(&duration.as_secs()) {
         return Err(format!("{text}: expected 1 s to a week"));
     }

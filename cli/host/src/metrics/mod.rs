@@ -250,11 +250,10 @@ impl Metrics {
 }
 
 /// Serves `/metrics` for a process that is no server, until it ends. The names of the collectors'
-/// metrics get the prefix `chatroom_`. This is not a stable interface.
+/// metrics get the prefix `chatroom_`.
 ///
 /// # Errors
 /// The address is taken or not available, or a thread cannot be started.
-#[doc(hidden)]
 pub fn serve_collectors(
     at: SocketAddr,
     collectors: Vec<Box<dyn Collector>>,

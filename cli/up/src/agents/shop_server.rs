@@ -4,8 +4,8 @@
 use chatroom_agents::flaws::{Flaw, Flawed, Options};
 use chatroom_agents::{Agents, AgentsEvent, Composition};
 use chatroom_core::{Config, Node, Protocol};
+use chatroom_host::failure::Failure;
 use chatroom_serve::Serve;
-use chatroom_serve::failure::Failure;
 use chatroom_worlds::agents::shop;
 use rustix::io::Errno;
 use rustix::net::sockopt::{set_socket_recv_buffer_size, set_socket_send_buffer_size};

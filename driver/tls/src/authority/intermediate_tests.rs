@@ -52,7 +52,6 @@ fn connection_ends_with_its_intermediate_certificate() {
             links: Some(LINKS),
             greeting: |_| String::new(),
             allows: |_, _| true,
-            frames: false,
         };
         let layer = Layer::new(rules, node, |_, _, refusal| {
             assert_eq!(refusal.kind(), "no_longer_trusted")

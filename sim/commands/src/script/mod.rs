@@ -7,11 +7,11 @@ mod verdict;
 
 use crate::chat::script::{Printed, ScriptError};
 use crate::chat::{delivery, script};
-use chatroom_cli::failure::Failure;
-use chatroom_cli::input;
-use chatroom_cli::output::{print, print_error, print_line, shell_path};
 use chatroom_cli::output_format::OutputFormat;
 use chatroom_cli::sim::{range, write_error};
+use chatroom_host::failure::Failure;
+use chatroom_host::input;
+use chatroom_host::output::{print, print_error, print_line, shell_path};
 use chatroom_sim::plan::MAX_TEXT;
 use chatroom_sim::view::Page;
 use clap::Args;

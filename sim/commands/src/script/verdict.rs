@@ -1,7 +1,7 @@
 //! Compares the run of a script with its expected output and errors, as the grader does.
 
 use crate::chat::script::{ErrorKind, Printed, ScriptError};
-use chatroom_cli::input::odd_character;
+use chatroom_host::input::odd_character;
 use std::path::Path;
 
 /// How the master's messages begin if it could not run a line. Its other messages are warnings.

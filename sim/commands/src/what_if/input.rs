@@ -4,9 +4,10 @@ use super::clocks::{Clocks, SAMPLES};
 use super::syntax::{self, Splitter};
 use chatroom_agents::Composition;
 use chatroom_agents::reasons::UNKNOWN_AGENT;
-use chatroom_cli::failure::Failure;
-use chatroom_cli::output::print_error;
 use chatroom_core::MASTERS;
+use chatroom_host::failure::Failure;
+use chatroom_host::output::print_error;
+use chatroom_host::parts::has_agents;
 use chatroom_record::{Call, Output, Record, Records};
 use chatroom_replica::sessions::{NO_SESSION, RequestId};
 use chatroom_serve::settings;
@@ -214,7 +215,7 @@ impl<'a> Input<'a> {
     fn read(&mut self, path: &'a Path) -> Result<(), Box<dyn Error>> {
         let mut records = Records::open(File::open(path)?)?;
         let (config, _) = settings::parse(records.header())?;
-        if !settings::has_agents(records.header()) {
+        if !has_agents(records.header()) {
             return Err("this is the recording of a server without agents".into());
         }
         let own = (config.grid.to_string(), config.servers);

@@ -10,8 +10,8 @@ mod syntax;
 
 use crate::composition::hosts;
 use chatroom_agents::Composition;
-use chatroom_cli::failure::Failure;
-use chatroom_cli::output::print_line;
+use chatroom_host::failure::Failure;
+use chatroom_host::output::print_line;
 use chatroom_serve::{FaultKind, WhatIf};
 use chatroom_worlds::agents::AgentServers;
 use input::Request;

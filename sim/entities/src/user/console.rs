@@ -6,7 +6,6 @@ use std::io;
 use std::rc::Rc;
 
 /// A snapshot of one worker's own copy of the files.
-#[doc(hidden)]
 pub trait PrivateFiles {
     /// Returns whether the files differ from the snapshot.
     fn have_changed(&self) -> bool;
@@ -40,21 +39,18 @@ pub(super) enum Breakpoints {
 
 impl ApplicationTest {
     /// Keeps each run from finding what an earlier one has done to a worker's own copy of the files.
-    #[doc(hidden)]
     pub const fn watch_private_files(&mut self, snapshot: fn(u32) -> Box<dyn PrivateFiles>) {
         self.worker.snapshot = Some(snapshot);
     }
 
     /// Gives each counterexample the output of its run, and drops that of other runs. `take` returns
     /// what the workers have printed since its last call.
-    #[doc(hidden)]
     pub fn capture_output(&mut self, take: impl Fn() -> String + 'static) {
         self.take_output = Some(Box::new(take));
     }
 
     /// Lets a Python worker stop at breakpoints in a [replay](Self::replay). `prompt` returns the
     /// user's next command, or `None` at the end of the input.
-    #[doc(hidden)]
     pub fn attach_debugger(&mut self, prompt: impl Fn() -> Option<String> + 'static) {
         self.worker.debugger = Some(Debugger {
             prompt: Rc::new(prompt),

@@ -5,7 +5,7 @@ use super::lines::Row;
 use crate::people::escape::escape_untrusted;
 use chatroom_client::entities::{Entities, Importing};
 use chatroom_entity_protocol::import::{Imported, Part};
-use chatroom_serve::output::print_line;
+use chatroom_host::output::print_line;
 use std::collections::VecDeque;
 use std::fmt;
 use std::hash::{BuildHasher, RandomState};
