@@ -3,7 +3,6 @@
 import os
 import re
 import subprocess
-import sys
 import tempfile
 import textwrap
 import unittest
@@ -55,15 +54,6 @@ async def latecomer(client):
     await client.sleep(datetime.timedelta(days=3, minutes=1))
     redeemed = await voucher.redeem(code)
     assert not redeemed
-"""
-# A worker that exits at a message which it does not know.
-RELEASED = r"""
-import os
-call = '{"type":"Voucher","key":"a","handler":"issue","arguments":{}}'
-answers = {"reset": "ready", "workload": f"calls\t[{call}]", "rest": "holds"}
-os.write(0, b"hello\t1\tVoucher\n")
-for line in open(0):
-    os.write(0, answers[line.split("\t")[0]].encode() + b"\n")
 """
 ACCEPTS_EXPIRED = ('self.status != "valid":\n            raise', 'self.status in ("new", "redeemed"):\n            raise')
 
@@ -178,17 +168,6 @@ class Sessions(unittest.TestCase):
                 assert {call.error for call in world.calls(Voucher, "redeem")} == {"expired"}
         """)
         self.simulate("--seeds=2", status=0)
-
-    def test_an_old_executable_without_sessions_is_asked_for_none(self):
-        self.write(LATE)
-        old = self.folder / "released"
-        old.write_text(f"#!{sys.executable}{RELEASED}")
-        old.chmod(0o755)
-        directives = [r"deploy\t0", r"rollback\t0", r"session\tlatecomer\t1\t0"]
-        lines = "".join(f'at {at} say 0/0 "{directive}"\n' for at, directive in enumerate(directives))
-        phases = f"warm-up 0\ntrouble 0\nheal 0\nend {10**9}\n"
-        (self.folder / "one.plan").write_text(f"chatroom-plan 1\nseed 1\nhosts 1\n{phases}{lines}")
-        self.assertNotIn("no-crash", self.simulate("--old", old, "--replay", "one.plan", status=0))
 
     def test_a_session_across_a_deploy_may_get_results_that_it_does_not_expect(self):
         tests = """

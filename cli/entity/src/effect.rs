@@ -117,7 +117,7 @@ pub(crate) enum Amendment<'a> {
 pub(crate) fn amend(encoded: &str, amendment: Amendment<'_>) -> Result<String> {
     use Effect::{Ask, Post, Send, Start};
     let mut effect = parse(encoded);
-    // A plain send stays one, which servers of version 0.1.0 take too.
+    // A plain send stays one unless the amendment needs a `post`.
     if let Send {
         route,
         key,

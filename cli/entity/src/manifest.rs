@@ -88,18 +88,3 @@ pub(crate) fn of(registry: &Registry) -> Result<Value> {
         "authorizes": registry.hook.is_some(),
     }))
 }
-
-/// Names something that an application can't do without, and that a supervisor of version 0.1.0
-/// would ignore. It would admit everybody despite a hook, for example.
-pub(crate) fn needs_supervisor(manifest: &Value) -> Option<&'static str> {
-    let types = manifest["types"].as_object()?;
-    let any = |member: &str| types.values().any(|declared| declared[member] != json!([]));
-    let needs = [
-        ("a hook", manifest["authorizes"] == true),
-        ("tasks", manifest["tasks"] != json!({})),
-        ("indexes", any("indexes")),
-        ("maps", any("maps")),
-    ];
-    let need = needs.into_iter().find(|(_, is_needed)| *is_needed);
-    need.map(|(name, _)| name)
-}

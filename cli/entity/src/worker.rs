@@ -5,7 +5,7 @@ pub(crate) mod link;
 use crate::pool::Pool;
 use crate::task::{Failure, Registry};
 use crate::testing::simulation::Simulation;
-use crate::{Error, Result, Value, batch, manifest, panics};
+use crate::{Error, Result, Value, batch, panics};
 use chatroom_entity_protocol::limits::MAX_WINDOW;
 use chatroom_entity_protocol::{
     Assignment, Fields, FromWorker, Hello, MANIFEST, PROTOCOL_VARIABLE, TaskId, ToWorker,
@@ -28,18 +28,16 @@ pub(crate) fn run(registry: Registry, manifest: &Value, simulation: Simulation) 
             "start this program with `chatroom run {program}` or `chatroom test {program}`"
         )));
     }
+    if env::var_os(PROTOCOL_VARIABLE).is_none() {
+        return Err(Error::failed(
+            "the program `chatroom` is too old for this application: upgrade it",
+        ));
+    }
     let socket = take_socket()?;
     let output = Arc::new(Output(Mutex::new(socket.try_clone()?)));
     let input = Arc::new(Input(Mutex::new(BufReader::new(socket))));
     panics::install_hook();
-    let version = env::var(PROTOCOL_VARIABLE).unwrap_or_default();
-    if version.parse().is_ok_and(|version: u32| version >= 2) {
-        output.send(format!("{MANIFEST}{manifest}"));
-    } else if let Some(feature) = manifest::needs_supervisor(manifest) {
-        return Err(Error::failed(format!(
-            "this application has {feature}: expected version 0.1.1 or later of the program `chatroom`"
-        )));
-    }
+    output.send(format!("{MANIFEST}{manifest}"));
     let hello = Hello {
         types: registry.types.keys().copied().collect(),
     };

@@ -70,7 +70,7 @@ pub(crate) fn document(title: &str, manifest: &Manifest) -> Value {
             paths.insert(format!("/{name}"), path("get", name, find));
         }
     }
-    // A worker of version 0.1.0 does not tell its handlers.
+    // A worker need not list its handlers in its manifest.
     if paths.is_empty() {
         let call = call("call", &Handler::default(), &["type", "key", "handler"]);
         paths.insert(

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 /// The field of a state that has its version, if that is above 1.
 pub const VERSION_FIELD: &str = descriptions::VERSION_FIELD;
 
-/// What a worker tells of its code. A worker of version 0.1.0 tells nothing, which is the default.
+/// What a worker tells of its code. Every member is optional.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Manifest {

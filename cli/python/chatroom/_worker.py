@@ -70,33 +70,18 @@ def _receive_sources(supervisor: socket.socket) -> Sources:
         return Sources(lines.readline().removeprefix(f"{protocol.CODE}\t"))
 
 
-def _greeting(code: Code, version: str) -> str:
-    """Returns the messages up to `hello`, or exits if a supervisor of this protocol `version` can't serve the code."""
-    hello = protocol.hello(code.types)
-    if version.isdecimal() and int(version) >= 2:
-        return f"{protocol.MANIFEST}\t{manifest(code.types, code.tasks, code.hook is not None)}\n{hello}"
-    needs = [f"the task {name}" for name in code.tasks]
-    needs += [f"the map {name}.{field}" for name, kind in code.types.items() for field in kind.maps]
-    needs += [f"an index of {name}" for name, kind in code.types.items() if kind.indexes]
-    if code.hook is not None:
-        needs.append("a function with @chatroom.authorize")
-    if needs:
-        sys.exit(f"{sys.argv[0]} has {needs[0]}: expected the program `chatroom` in version 0.1.1 or later")
-    return hello
-
-
 def main() -> None:
     mode = os.environ.pop("CHATROOM_WORKER", None)
-    version = os.environ.pop("CHATROOM_WORKER_PROTOCOL", "")
     if len(sys.argv) != 2 or mode not in ("serve", "test") or not stat.S_ISSOCK(os.fstat(0).st_mode):
         sys.exit("this is a worker: expected to be started by `chatroom run FILE.py` or `chatroom test FILE.py`")
+    if os.environ.pop("CHATROOM_WORKER_PROTOCOL", None) is None:
+        sys.exit("the program `chatroom` is too old for this application: upgrade it")
     supervisor = _take_socket()
     signal.signal(signal.SIGINT, signal.SIG_DFL)
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(line_buffering=True)
     del sys.argv[0]
     sys.dont_write_bytecode = True
-    # Only a supervisor that knows the message `code` sets this.
     exchange = sys._xoptions.get("chatroom_code")
     sources = _receive_sources(supervisor) if exchange == "receive" else Sources()
     file = os.path.abspath(sys.argv[0])
@@ -107,7 +92,8 @@ def main() -> None:
         simulated.prepare()
     try:
         code = Code(load(sys.argv[0], sources.exists), background_tasks.defined(), hook.defined())
-        greeting = _greeting(code, version)
+        declared = manifest(code.types, code.tasks, code.hook is not None)
+        greeting = f"{protocol.MANIFEST}\t{declared}\n{protocol.hello(code.types)}"
     except Exception as error:  # noqa: BLE001 (the application's file may raise anything)
         sys.exit(format_failure(error, sys.argv[0]))
     sys.stderr.writelines(f"note: {note}\n" for note in notes(code))

@@ -11,7 +11,6 @@ import tempfile
 import textwrap
 import unittest
 from pathlib import Path
-from unittest import mock
 
 TIMEOUT = 90
 TILL = """
@@ -45,7 +44,8 @@ class Loading(unittest.TestCase):
                 stdin=theirs,
                 stderr=log,
                 cwd=self.folder / cwd,
-                env={**os.environ, "CHATROOM_WORKER": mode, "PYTHONPATH": str(Path(__file__).resolve().parents[1])},
+                env={**os.environ, "CHATROOM_WORKER": mode, "CHATROOM_WORKER_PROTOCOL": "2",
+                     "PYTHONPATH": str(Path(__file__).resolve().parents[1])},
             )
         for cleanup in (self.socket.close, self.lines.close, self.process.wait, self.process.kill):
             self.addCleanup(cleanup)
@@ -56,7 +56,8 @@ class Loading(unittest.TestCase):
 
     def get(self, *first):
         """Waits for the worker, and returns what its handler returns."""
-        self.assertEqual(self.ask(*first), "hello\t1\tTill", (self.folder / "log").read_text())
+        self.assertRegex(self.ask(*first), "^manifest\t", (self.folder / "log").read_text())
+        self.assertEqual(self.ask(), "hello\t1\tTill")
         answer = self.ask("task\t1\tTill\tk\tid\t0\t0\tclient\tget\t{}").split("\t")
         self.assertEqual(answer[:4], ["done", "1", "return", "ok"], answer)
         return json.loads(answer[4])
@@ -96,8 +97,7 @@ class Loading(unittest.TestCase):
             @chatroom.task
             def pay(task, card: Card): ...
             """})
-        with mock.patch.dict(os.environ, CHATROOM_WORKER_PROTOCOL="2"):
-            self.start("main.py")
+        self.start("main.py")
         self.assertIn("manifest", self.ask())
         notes = re.findall("note: the (.*) validates Card", (self.folder / "log").read_text())
         self.assertEqual(notes, ["entity type Wallet", "entity type Till", "task pay"])

@@ -206,7 +206,7 @@ class Worker(unittest.TestCase):
         self.addCleanup(folder.cleanup)
         self.folder = Path(folder.name)
 
-    def start(self, source=APPLICATION, hello="hello 1 T", options=(), version=""):
+    def start(self, source=APPLICATION, hello="hello 1 T", options=(), protocol=(("CHATROOM_WORKER_PROTOCOL", "2"),)):
         file, self.log = self.folder / "app.py", self.folder / "log"
         file.write_text(source)
         self.socket, theirs = socket.socketpair()
@@ -218,14 +218,19 @@ class Worker(unittest.TestCase):
                 stdin=theirs,
                 stderr=log,
                 cwd=Path(__file__).resolve().parents[1],
-                env={**os.environ, "CHATROOM_WORKER": "serve", "CHATROOM_WORKER_PROTOCOL": version},
+                env={**os.environ, "CHATROOM_WORKER": "serve", **dict(protocol)},
             )
         for cleanup in (self.socket.close, self.lines.close, self.process.wait, self.process.kill):
             self.addCleanup(cleanup)
-        if version and hello:
-            self.assertEqual(self.ask()[:10], "manifest {")
-        if hello is not None:
+        if hello:
+            self.assertEqual(self.greet(), hello)
+        elif hello is not None:
             self.assertEqual(self.ask(), hello)
+
+    def greet(self, *lines):
+        """Sends any lines, and returns the message that follows the manifest."""
+        self.assertEqual(self.ask(*lines)[:10], "manifest {")
+        return self.ask()
 
     def ask(self, *lines):
         """Sends any lines, and returns the next answer with spaces for tabs."""
@@ -316,7 +321,7 @@ class T:
         write("hidden/__init__.py", "def (")
         (self.folder / "emptied/__init__.py").unlink()
         self.start("def (", None, ["-Xchatroom_code=receive"])
-        self.assertEqual(self.ask(code), "hello 1 T")
+        self.assertEqual(self.greet(code), "hello 1 T")
 
     def test_an_exception_is_logged_once(self):
         self.start()
@@ -394,13 +399,13 @@ class T:
         os.utime(module, (0, 0))
         self.start("import step" + APPLICATION.replace("int = 1", "int = step.BY"), None, ["-Xchatroom_code=send"])
         code = self.lines.readline().rstrip("\n")
-        self.assertEqual([self.ask(), self.ask(task("add"))], ["hello 1 T", 'done 1 return ok 2 state {"n":2}'])
+        self.assertEqual([self.greet(), self.ask(task("add"))], ["hello 1 T", 'done 1 return ok 2 state {"n":2}'])
         module.unlink()
         self.start("def (", None, ["-Xchatroom_code=receive"])
-        self.assertEqual([self.ask(code), self.ask(task("add"))], ["hello 1 T", 'done 1 return ok 2 state {"n":2}'])
+        self.assertEqual([self.greet(code), self.ask(task("add"))], ["hello 1 T", 'done 1 return ok 2 state {"n":2}'])
 
     def test_a_cancelled_background_task_stops(self):
-        self.start(WORKING, version="2")
+        self.start(WORKING)
         self.assertEqual([self.ask(attempt("sleep")), self.ask()], ['emit 1 "asleep"', 'emit 1 "from a thread"'])
         self.assertEqual(self.ask(attempt("poll", 2)), 'emit 2 "polling"')
         for number in (2, 1):
@@ -413,19 +418,19 @@ class T:
         self.assertRegex(self.log.read_text(), r"\A(stopped True\n)+\Z")
 
     def test_hundreds_of_background_tasks_run_at_once(self):
-        self.start(WORKING, version="2")
+        self.start(WORKING)
         answers = [self.ask(*(attempt("meet", number) for number in range(200)))] + [self.ask() for _ in range(199)]
         self.assertCountEqual(answers, [f"done {number} return ok null" for number in range(200)])
 
     def test_the_thread_of_a_background_task_does_not_hold_up_the_exit(self):
-        self.start(WORKING, version="2")
+        self.start(WORKING)
         self.assertEqual(self.ask(attempt("linger")), 'emit 1 "in a thread"')
         self.socket.shutdown(socket.SHUT_RDWR)
         self.assertEqual(self.process.wait(TIMEOUT), 0)
         self.assertEqual(self.log.read_text(), "the end\n")
 
     def test_reads_are_answered_in_any_order(self):
-        self.start(WORKING, version="2")
+        self.start(WORKING)
         reads = [self.ask(*(task("get", number=n) for n in range(30)))] + [self.ask() for _ in range(29)]
         self.assertCountEqual(reads, [f"read {n} items items [a [a asc 1" for n in range(30)])
         self.assertEqual(self.ask(task("modules", number=30)), "done 30 return ok []")
@@ -434,7 +439,7 @@ class T:
         self.assertEqual(self.ask("data\t0\tunavailable\tgone"), "again 0 can't read items: unavailable: gone")
 
     def test_each_call_gets_its_own_items_on_any_thread(self):
-        self.start(WORKING, version="2")
+        self.start(WORKING)
         chance = random.Random(1)
         stored = [f"{n:03}" for n in range(0, 900, 3)]
         for handlers in (["total"], ["total", "total_locked", "total_in_thread"]):
@@ -458,7 +463,7 @@ class T:
                 lines = [f"data\t{number}\tok\t{len(found)}{items}"]
 
     def test_an_open_read_holds_up_neither_the_pong_nor_the_exit(self):
-        self.start(WORKING, version="2")
+        self.start(WORKING)
         self.assertEqual(self.ask(task("get"))[:6], "read 1")
         self.assertEqual(self.ask("ping"), "pong")
         self.assertEqual(self.ask(task("get", number=2))[:6], "read 2")
@@ -467,13 +472,13 @@ class T:
         self.assertEqual(self.log.read_text(), "the end\n")
 
     def test_an_answer_to_a_read_overtakes_a_backlog(self):
-        self.start(WORKING, version="2")
+        self.start(WORKING)
         self.assertEqual(self.ask(task("get"))[:6], "read 1")
         backlog = [task("spin", number=n) for n in range(2, 1000)]
         self.assertEqual(self.ask(*backlog, "data\t1\tok\t1\ta\t7"), "done 1 return ok 7")
 
     def test_the_event_loop_waits_only_briefly_for_a_read(self):
-        self.start(WORKING, version="2")
+        self.start(WORKING)
         self.assertEqual(self.ask(task("get_async"))[:6], "read 1")
         self.assertRegex(self.ask(), "^again 1 .*no answer within")
         self.assertEqual(self.ask("data\t1\tok\t0", "ping"), "pong")
@@ -485,30 +490,23 @@ class T:
             self.assertRegex(answer, "^done 2 return ok 7$|^again 2 .*no answer within")
 
     def test_an_upgrade_only_stores_the_state(self):
-        self.start(WORKING, version="2")
+        self.start(WORKING)
         answer = self.ask(task("$upgrade", state='{"a":1}'))
         self.assertEqual(answer, 'done 1 return ok null put items a 1 state {"$version":2}')
         self.assertRegex(self.ask(task("$upgrade", state="{}")), "^again 1 the state is unreadable: KeyError")
 
-    def test_an_earlier_supervisor_gets_no_code_that_it_would_serve_in_part(self):
-        head = "import chatroom\n@chatroom.entity\nclass T:\n    n: int = 0\n"
-        for source, need in [
-            (head + "@chatroom.task\ndef work(task): ...", "the task work"),
-            (head + "@chatroom.authorize\ndef hook(request): ...", "a function with @chatroom.authorize"),
-            (head + "    items: chatroom.Map[int] = chatroom.Map()", "the map T.items"),
-            (head.replace("entity", "entity(index=['n'])"), "an index of T"),
-        ]:
-            self.start(source, hello="")
-            self.assertEqual(self.process.wait(TIMEOUT), 1)
-            self.assertIn(f"app.py has {need}: expected the program `chatroom` in version 0.1.1", self.log.read_text())
+    def test_a_supervisor_that_takes_no_manifest_is_refused(self):
+        self.start(hello="", protocol=())
+        self.assertEqual(self.process.wait(TIMEOUT), 1)
+        self.assertEqual(self.log.read_text(), "the program `chatroom` is too old for this application: upgrade it\n")
 
     def test_tasks_and_the_hook_count_in_any_module_but_not_twice(self):
         both = "import chatroom\n@chatroom.task\ndef work(task): ...\n@chatroom.authorize\ndef hook(request): ...\n"
         (self.folder / "other.py").write_text(both)
-        self.start("import other" + APPLICATION, None, version="2")
+        self.start("import other" + APPLICATION, None)
         self.assertRegex(self.ask(), r'"tasks":\{"work":\{[^}]+\}\},"authorizes":true')
         for second, message in [("hook", "are both the task work"), ("work", "both have @chatroom.authorize")]:
-            self.start("import other\n" + both.replace(second, "spare") + APPLICATION, "", version="2")
+            self.start("import other\n" + both.replace(second, "spare") + APPLICATION, "")
             self.assertEqual(self.process.wait(TIMEOUT), 1)
             self.assertRegex(self.log.read_text(), message)
 

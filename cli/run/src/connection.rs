@@ -10,8 +10,8 @@ use chatroom_entity_protocol::limits::MAX_WINDOW;
 use chatroom_entity_protocol::read::Data;
 use chatroom_entity_protocol::reply::{OK, parse_types};
 use chatroom_entity_protocol::{
-    ACCEPTED, Assignment, Code, Effect, FromWorker, GREETING_FRAMES, Outcome, Reply, Report,
-    Request, Syntax, TaskId,
+    ACCEPTED, Assignment, Code, FromWorker, GREETING_FRAMES, Outcome, Reply, Report, Request,
+    TaskId,
 };
 use chatroom_manifest::{Manifest, next_date};
 use chatroom_tls::rustls::ClientConnection;
@@ -40,7 +40,6 @@ const PING_INTERVAL: Duration = Duration::from_millis(400);
 const DECLARE_INTERVAL: Duration = Duration::from_millis(50);
 /// How often the server is asked for the types that have states to upgrade.
 const OUTDATED_INTERVAL: Duration = Duration::from_secs(1);
-const TOO_OLD: &str = "the application needs version 0.1.1 or later on all servers";
 /// The timeout for connecting, and how long a server may be silent.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -64,17 +63,6 @@ pub(crate) enum Received {
     Reply(u64, String),
 }
 
-/// What the replies to `declare` have shown of the servers' versions.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Support {
-    /// The grid is starting, or another server has version 0.1.0.
-    Unknown,
-    /// This server has version 0.1.0.
-    Old,
-    /// All servers have a later one.
-    Full,
-}
-
 #[derive(Debug)]
 pub(crate) struct Connection {
     pub(crate) target: Target,
@@ -85,11 +73,10 @@ pub(crate) struct Connection {
     output: VecDeque<u8>,
     /// The window and the code of the last `work`.
     offer: Option<(usize, Arc<Manifest>)>,
-    pub(crate) support: Support,
     /// When to repeat the declarations.
     declare_at: Option<Duration>,
-    /// Whether the log says that this server is too old for a call.
-    has_warned: bool,
+    /// Whether the connection has failed because the server lacks a request.
+    pub(crate) is_too_old: bool,
     unanswered: usize,
     /// Whether the server has accepted a `work`.
     pub(crate) is_attached: bool,
@@ -112,23 +99,25 @@ impl Connection {
         socket.set_read_timeout(Some(TIMEOUT))?;
         let handshake = tls.map(|tls| tls.handshake(&mut socket)).transpose()?;
         socket.set_nonblocking(true)?;
-        Ok(Self {
+        let mut connection = Self {
             target: target.clone(),
             socket,
             tls: handshake.map(|(session, _)| session),
             input: Input::default(),
             output: GREETING_FRAMES.to_vec().into(),
             offer: None,
-            support: Support::Unknown,
             declare_at: None,
-            has_warned: false,
+            is_too_old: false,
             unanswered: 0,
             is_attached: false,
             next_ping: Duration::ZERO,
             outdated: BTreeSet::new(),
             ask_outdated_at: Duration::ZERO,
             silent_since: None,
-        })
+        };
+        // A server that is too old refuses this, before it can hand out any task.
+        connection.send(&IndexRequest::Outdated.encode(OUTDATED_TAG));
+        Ok(connection)
     }
 
     pub(crate) fn poll_fd(&self) -> PollFd<'_> {
@@ -172,17 +161,11 @@ impl Connection {
         self.send(&Request::Work { window, types }.encode(WORK_TAG));
     }
 
-    /// Declares the code's types. The answers tell the server's [`Support`].
+    /// Declares the code's types, except to another host's server, whose queries that would attract.
     fn declare(&mut self) {
-        if !self.target.is_own {
-            // A declaration would attract that server's queries. This read came with the same release.
-            let probe = Request::Recent {
-                entity_type: "-",
-                key: "",
-                trace: "",
-            };
-            self.send(&probe.encode(DECLARE_TAG));
-        } else if let Some((_, manifest)) = self.offer.clone() {
+        if self.target.is_own
+            && let Some((_, manifest)) = self.offer.clone()
+        {
             for (name, entity_type) in &manifest.types {
                 let descriptions = manifest.descriptions(entity_type);
                 self.send(&IndexRequest::Describe(descriptions).encode(DESCRIBE_TAG));
@@ -191,18 +174,10 @@ impl Connection {
         }
     }
 
-    /// Returns the types whose states are upgraded in the background.
-    fn upgraded_types(&self) -> impl Iterator<Item = &String> {
-        let types = self.offer.iter().flat_map(|(_, manifest)| &manifest.types);
-        types.filter_map(|(name, each)| each.indexed_version().map(|_| name))
-    }
-
-    fn note_outdated(&mut self, result: &str) {
-        self.outdated = match Outcome::parse(result) {
-            Ok(Outcome::Ok(types)) => parse_types(types).map(String::from).collect(),
-            // The server is too old to tell.
-            _ => self.upgraded_types().cloned().collect(),
-        };
+    /// Returns whether the code has a type whose states are upgraded in the background.
+    fn has_upgrades(&self) -> bool {
+        let mut types = self.offer.iter().flat_map(|(_, manifest)| &manifest.types);
+        types.any(|(_, each)| each.indexed_version().is_some())
     }
 
     pub(crate) fn ping(&mut self) {
@@ -213,33 +188,14 @@ impl Connection {
         self.send(&Request::Ping { date }.encode(PING_TAG));
     }
 
-    /// Reports on a task. A call waits if this server would fail it for an effect that it lacks.
-    pub(crate) fn report(&mut self, task: TaskId, mut report: Report<'_>) {
-        let is_new = |effect: &Effect<'_>| effect.kind().since() > Syntax::V2;
-        if self.support == Support::Old
-            && let Report::Done { effects } = report
-            && Effect::parse_all(effects).is_ok_and(|effects| effects.iter().any(is_new))
-        {
-            self.warn_too_old();
-            report = Report::Again { reason: TOO_OLD };
-        }
+    /// Reports on a task.
+    pub(crate) fn report(&mut self, task: TaskId, report: Report<'_>) {
         self.send(&report.encode(task));
     }
 
-    /// Passes a handler's read on, or returns the result if this server has no reads.
-    pub(crate) fn read(&mut self, task: TaskId, read: &str) -> Option<String> {
-        if self.support == Support::Old {
-            self.warn_too_old();
-            return Some(Outcome::Error(Code::Unavailable, TOO_OLD).encode());
-        }
+    /// Passes a handler's read on.
+    pub(crate) fn read(&mut self, task: TaskId, read: &str) {
         self.send(&FromWorker::Read { task, read }.to_string());
-        None
-    }
-
-    fn warn_too_old(&mut self) {
-        if !mem::replace(&mut self.has_warned, true) {
-            warn!("calls wait at {}: {TOO_OLD}", self.target.address);
-        }
     }
 
     /// Returns whether the server has read everything up to the last ping or offer.
@@ -290,17 +246,24 @@ impl Connection {
         }
         match (tag, result) {
             (CODES | ACCEPTED, "") | (NEXT_TAG | DESCRIBE_TAG, _) => {}
-            (OUTDATED_TAG, _) => self.note_outdated(result),
+            (OUTDATED_TAG, _) => match Outcome::parse(result) {
+                Ok(Outcome::Ok(types)) => {
+                    self.outdated = parse_types(types).map(String::from).collect();
+                }
+                Ok(Outcome::Error(Code::Invalid, _)) => {
+                    self.is_too_old = true;
+                    return Err("expected a server that knows the request `outdated`");
+                }
+                // The question is repeated if the code has anything to upgrade.
+                _ => {}
+            },
             (WORK_TAG | PING_TAG, OK) => {
                 self.is_attached |= tag == WORK_TAG;
                 self.unanswered = self.unanswered.saturating_sub(1);
             }
-            (DECLARE_TAG, _) => match Outcome::parse(result) {
-                Ok(Outcome::Ok(_)) => self.support = Support::Full,
-                // The declaration itself was checked with its manifest.
-                Ok(Outcome::Error(Code::Invalid, _)) => self.support = Support::Old,
-                _ => self.declare_at = Some(now + DECLARE_INTERVAL),
-            },
+            (DECLARE_TAG, OK) => {}
+            // The grid is starting. The declaration itself was checked with its manifest.
+            (DECLARE_TAG, _) => self.declare_at = Some(now + DECLARE_INTERVAL),
             _ => return Err("expected a server of this release with entities"),
         }
         Ok(None)
@@ -329,7 +292,7 @@ impl Connection {
         }
         if now >= self.ask_outdated_at {
             self.ask_outdated_at = now + OUTDATED_INTERVAL;
-            if self.target.is_own && self.upgraded_types().next().is_some() {
+            if self.target.is_own && self.has_upgrades() {
                 self.send(&IndexRequest::Outdated.encode(OUTDATED_TAG));
             }
         }

@@ -34,7 +34,8 @@ use crate::task::{Overrun, Task};
 use crate::workers::{WorkerId, Workers, unexpected};
 use chatroom_entity_protocol::limits::{MAX_CRASHES, MAX_REPORT};
 use chatroom_entity_protocol::{
-    CallEffects, Code, Effect, FromWorker, Hello, MANIFEST, OriginKind, Outcome, Report, TaskId,
+    CallEffects, Code, EXPECTED_MANIFEST, Effect, FromWorker, Hello, MANIFEST, OriginKind, Outcome,
+    Report, TaskId,
 };
 use chatroom_host::output::shell_word;
 use chatroom_manifest::{Manifest, next_date};
@@ -247,10 +248,12 @@ impl Pool {
         };
         if worker.heard.is_none() {
             if let Some(json) = line.strip_prefix(MANIFEST) {
-                if matches!(worker.role, Role::Successor | Role::Copy) {
-                    let manifest = Manifest::parse(json);
-                    worker.manifest = manifest.map_err(|why| format!("a valid manifest: {why}"))?;
-                }
+                let manifest = match worker.role {
+                    Role::Successor | Role::Copy => Manifest::parse(json),
+                    // Only a main worker decides what is deployed.
+                    _ => Ok(Manifest::default()),
+                };
+                worker.manifest = Some(manifest.map_err(|why| format!("a valid manifest: {why}"))?);
                 return Ok(());
             }
             return self.handle_hello(io, id, parse_hello(line)?);
@@ -277,7 +280,7 @@ impl Pool {
         Ok(())
     }
 
-    /// Returns what was expected, if the worker has the wrong types.
+    /// Returns what was expected, if the worker has sent no manifest or has the wrong types.
     fn handle_hello(
         &mut self,
         io: &mut impl Io,
@@ -285,7 +288,7 @@ impl Pool {
         types: Vec<String>,
     ) -> Result<(), String> {
         let worker = self.workers.get_mut(&id).expect("it has just spoken");
-        let mut manifest = mem::take(&mut worker.manifest);
+        let mut manifest = worker.manifest.take().ok_or(EXPECTED_MANIFEST)?;
         manifest.types.retain(|name, _| types.contains(name));
         for name in types {
             manifest.types.entry(name).or_default();

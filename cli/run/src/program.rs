@@ -97,7 +97,6 @@ impl Program {
     pub(crate) fn command(&self, mode: Mode, saved: Option<&Code>) -> io::Result<Command> {
         let mut command = match (&self.python, saved) {
             (Some(python), _) if mode == Mode::Test => python.worker(&self.path, &[]),
-            // Earlier releases of the package ignore these options.
             (Some(python), None) => python.worker(&self.path, &["-Xchatroom_code=send"]),
             (Some(python), Some(_)) => python.worker(&self.path, &["-Xchatroom_code=receive"]),
             (None, Some(Code::Executable(file))) => {

@@ -73,8 +73,6 @@ pub(crate) struct Relay {
     children: Children,
     workers: BTreeMap<WorkerId, Process>,
     failed_starts: Vec<(WorkerId, io::Error)>,
-    /// The results of reads that no server could be asked for.
-    failed_reads: Vec<(Claim, String)>,
     /// Workers that have been given up, each with the time at which it is killed.
     exiting: Vec<(WorkerId, Session, Instant)>,
     /// The processes that handlers have started in workers which have since exited, as in a deploy.
@@ -100,7 +98,6 @@ impl Relay {
             children,
             workers: BTreeMap::new(),
             failed_starts: Vec::new(),
-            failed_reads: Vec::new(),
             exiting: Vec::new(),
             orphans: Vec::new(),
             connections: BTreeMap::new(),
@@ -128,9 +125,6 @@ impl Relay {
         to.background_tasks.tick(self);
         for (id, error) in mem::take(&mut self.failed_starts) {
             to.handle_failure(self, id, &format!("cannot be executed: {error}"));
-        }
-        for (claim, result) in mem::take(&mut self.failed_reads) {
-            to.pool.handle_data(self, claim, &result);
         }
         self.flush(&mut to.pool);
         for (_, session, deadline) in &self.exiting {
@@ -383,10 +377,8 @@ impl pool::Io for Relay {
     }
 
     fn ask_server(&mut self, claim: Claim, read: &str) {
-        if let Some(connection) = self.connections.get_mut(&claim.connection)
-            && let Some(result) = connection.read(claim.number, read)
-        {
-            self.failed_reads.push((claim, result));
+        if let Some(connection) = self.connections.get_mut(&claim.connection) {
+            connection.read(claim.number, read);
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::background_tasks::{self, BackgroundTasks};
 use crate::children::{self, Children};
-use crate::connection::{Connection, Support, Target};
+use crate::connection::{Connection, Target};
 use crate::folder::Folder;
 use crate::inbox::Inbox;
 use crate::init;
@@ -22,7 +22,7 @@ use chatroom_host::output::{print_line, shell_path, shell_word};
 use chatroom_host::parts::SupervisorCertificate;
 use chatroom_host::process::LIMITS;
 use chatroom_http::{Application, Gateway, Reply};
-use chatroom_manifest::{Manifest, Type};
+use chatroom_manifest::Manifest;
 use chatroom_tls::{Credentials, Files, Identity};
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
@@ -46,8 +46,6 @@ const REFUSAL_PAUSE: Duration = Duration::from_secs(2);
 const REGISTRATION_INTERVAL: Duration = Duration::from_secs(3);
 /// The same for indexes that not all shards know yet.
 const INDEX_INTERVAL: Duration = Duration::from_millis(50);
-/// How long a grid that is starting may take to show that its servers are new enough.
-const SUPPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 enum Event {
     Connected(Box<Connection>),
@@ -67,13 +65,7 @@ struct Supervisor {
     /// What the deployed code declares. It has no types until the first worker has started.
     manifest: Arc<Manifest>,
     application: Application,
-    /// The questions that the pool has not been given yet.
-    questions: Vec<(String, Reply)>,
     upgrades: Option<Upgrades>,
-    /// Whether a server has shown that all are new enough for whatever a manifest declares.
-    is_supported: bool,
-    /// When to warn, if the code needs that and it has not been shown.
-    support_due: Option<Instant>,
     /// `None` while a registration is under way.
     registrar: Option<Box<Registrar>>,
     /// When the next registration is due.
@@ -137,10 +129,7 @@ pub fn run(
         servers: Servers::default(),
         manifest: Arc::default(),
         application: Application::new(move |request, reply| post(Event::Question(request, reply))),
-        questions: Vec::new(),
         upgrades: None,
-        is_supported: false,
-        support_due: None,
         registrar: Some(Box::new(Registrar::new(&site, children.clone()))),
         register_at: None,
         announcement: None,
@@ -214,6 +203,12 @@ impl Supervisor {
             self.register_types()?;
             for (connection, error) in mem::take(&mut self.relay.lost) {
                 let Target { address, is_own } = &connection.target;
+                if connection.is_too_old {
+                    return Err(Failure::denied(
+                        format!("the server at {address} is too old for this supervisor"),
+                        "upgrade the grid's servers first",
+                    ));
+                }
                 if *is_own {
                     warn!("lost the server at {address}: {error}");
                 } else {
@@ -238,9 +233,7 @@ impl Supervisor {
         if !is_attached || self.register_at.is_none_or(|time| Instant::now() < time) {
             return Ok(());
         }
-        if !self.is_supported && needs_support(&self.manifest) {
-            self.warn_unsupported();
-        } else if let Some(mut registrar) = self.registrar.take() {
+        if let Some(mut registrar) = self.registrar.take() {
             self.register_at = None;
             let manifest = Arc::clone(&self.manifest);
             self.inbox.spawn(move || {
@@ -251,18 +244,6 @@ impl Supervisor {
         Ok(())
     }
 
-    fn warn_unsupported(&mut self) {
-        let mut connections = self.relay.connections.values();
-        let is_certain = connections.any(|each| each.support == Support::Old);
-        let is_due = |time: &mut Instant| is_certain || *time <= Instant::now();
-        if self.support_due.take_if(is_due).is_some() {
-            warn!(
-                "waiting for the grid: tasks, maps, indexes and the hook need version 0.1.1 or \
-                 later on all servers"
-            );
-        }
-    }
-
     /// Waits for input, and handles it.
     fn round(&mut self) -> Result<(), Failure> {
         let takes_tasks = self.takes_tasks && self.schedulers.pool.outage().is_none();
@@ -270,8 +251,6 @@ impl Supervisor {
             connection.offer(&self.manifest, takes_tasks);
         }
         let is_woken = self.relay.round(&mut self.schedulers, &self.inbox.wakeups);
-        let mut connections = self.relay.connections.values();
-        self.is_supported |= connections.any(|each| each.support == Support::Full);
         if is_woken.map_err(system_failure)? {
             for event in self.inbox.take_events() {
                 self.handle(event)?;
@@ -285,7 +264,6 @@ impl Supervisor {
             }
         }
         self.follow_deploy();
-        self.pass_questions();
         self.wake_upgrades();
         Ok(())
     }
@@ -298,24 +276,6 @@ impl Supervisor {
             while let Some(name) = connection.outdated.pop_first() {
                 upgrades.wake(&name);
             }
-        }
-    }
-
-    /// Lets the hook run. An older server would drop the caller, so until there is none, a question
-    /// gets no answer, and the gateway admits nobody.
-    fn pass_questions(&mut self) {
-        if !self.is_supported {
-            // The gateway may reach a starting grid a moment before the supervisor does.
-            let may_wait = self.support_due.is_some();
-            return self
-                .questions
-                .retain(|(_, reply)| may_wait && reply.is_wanted());
-        }
-        for (request, reply) in self.questions.drain(..) {
-            let (claim, task) = self.relay.questions.add(&request, reply);
-            self.schedulers
-                .pool
-                .handle_task(&mut self.relay, claim, task);
         }
     }
 
@@ -336,7 +296,6 @@ impl Supervisor {
         background_tasks.deploy(manifest, pool.has_saved_code());
         self.upgrades = None;
         self.register_at = Some(Instant::now());
-        self.support_due = Some(Instant::now() + SUPPORT_TIMEOUT);
     }
 
     fn handle(&mut self, event: Event) -> Result<(), Failure> {
@@ -359,7 +318,12 @@ impl Supervisor {
                     self.handle_registration(registration)?;
                 }
             }
-            Event::Question(request, reply) => self.questions.push((request, reply)),
+            Event::Question(request, reply) => {
+                let (claim, task) = self.relay.questions.add(&request, reply);
+                self.schedulers
+                    .pool
+                    .handle_task(&mut self.relay, claim, task);
+            }
             Event::GatewayClosed => self.takes_tasks = false,
         }
         Ok(())
@@ -481,12 +445,6 @@ impl Supervisor {
             sleep(Duration::from_millis(5));
         }
     }
-}
-
-/// Returns whether the code declares what servers of version 0.1.0 lack. Queries run there as calls.
-fn needs_support(manifest: &Manifest) -> bool {
-    let has_data = |each: &Type| !each.indexes.is_empty() || !each.maps.is_empty();
-    manifest.authorizes || !manifest.tasks.is_empty() || manifest.types.values().any(has_data)
 }
 
 /// Says where the application listens, and where it keeps its state.

@@ -4,9 +4,9 @@ use crate::children::Children;
 use crate::folder::append_types;
 use crate::site::{NewTypes, Site};
 use chatroom_client::Config;
-use chatroom_client::entities::{Code, Entities, Filter, Find};
+use chatroom_client::entities::{Entities, Filter};
 use chatroom_entity_protocol::job::JOB_TYPE_PREFIX;
-use chatroom_manifest::{Manifest, Type};
+use chatroom_manifest::Manifest;
 use chatroom_tls::Files;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -18,8 +18,6 @@ use std::time::{Duration, Instant};
 use tracing::{info, warn};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a `find` may wait for an index that is being built.
-const FIND_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long shards get to learn the indexes. During a rolling deploy they keep those of the host that
 /// runs their calls, whose turn may come only once this one is ready.
 const SHARD_TIMEOUT: Duration = Duration::from_secs(5);
@@ -244,16 +242,7 @@ fn has_indexes(
             let variants = known.iter().filter(|other| other.field == own.field);
             variants.eq([own])
         }),
-        Ok(None) => accepts_fields(client, name, entity_type),
-        Err(_) => false,
-    })
-}
-
-fn accepts_fields(client: &Entities, name: &str, entity_type: &Type) -> bool {
-    let client = client.with_timeout(FIND_TIMEOUT);
-    entity_type.all_indexes().all(|index| {
-        let page = client.find(name, &Find::new().order_by(&index.field).limit(1));
-        !page.is_err_and(|error| error.code == Code::Invalid)
+        Ok(None) | Err(_) => false,
     })
 }
 
@@ -299,7 +288,7 @@ mod tests {
             (r#"ok|n|1|"decimal"|n|1|"text""#, Duration::ZERO, false),
             (r#"ok|n|1|"decimal"|old|1|"text""#, Duration::ZERO, true),
             ("ok", SHARD_TIMEOUT, true),
-            ("invalid|an earlier release", Duration::ZERO, true),
+            ("invalid|the grid is starting", Duration::ZERO, false),
         ] {
             let client = client_of_server(indexes, "ok");
             let is_ready = has_indexes(&client, &manifest, &["A".into()], waited);

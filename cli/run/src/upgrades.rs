@@ -26,7 +26,7 @@ const PAUSE: Duration = Duration::from_millis(2);
 /// How long an upgrade's result is awaited. One that fails has none, and a slow one goes on.
 const RESULT_TIMEOUT: Duration = Duration::from_millis(250);
 const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
-/// The pause after a search that has met an error, or servers whose `find` does not wait.
+/// The pause after a search that has met an error.
 const LONG_INTERVAL: Duration = Duration::from_secs(10);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -130,12 +130,12 @@ impl Upgrader {
     /// Upgrades what can be upgraded now.
     fn search(&mut self) -> Result<Next, Error> {
         let Some(indexes) = self.client.indexes(&self.name)? else {
-            return self.upgrade_all(false).map(|()| Next::After(LONG_INTERVAL));
+            return Ok(Next::After(SEARCH_INTERVAL));
         };
         // Otherwise, hosts with other code run the calls of all shards.
         let is_deployed = indexes.iter().any(|index| index.version == self.version);
         if is_deployed && (self.is_new || self.backlog > 0 || !self.can_find()) {
-            self.upgrade_all(true)?;
+            self.upgrade_all()?;
             if self.backlog > 0 {
                 return Ok(Next::After(SEARCH_INTERVAL));
             }
@@ -143,8 +143,7 @@ impl Upgrader {
         Ok(Next::WhenWoken)
     }
 
-    /// `overtakes` tells whether the servers run an upgrade ahead of a stuck call.
-    fn upgrade_all(&mut self, overtakes: bool) -> Result<(), Error> {
+    fn upgrade_all(&mut self) -> Result<(), Error> {
         let name = &self.name;
         let version = self.version;
         let older = Find::new().filter(VERSION_FIELD, Comparison::Below, &version.to_string());
@@ -158,7 +157,7 @@ impl Upgrader {
         while let Some(this) = find.filter(|_| self.is_running()) {
             let page = self.client.find(name, &this)?;
             seen += page.keys.len();
-            for (key, outcome) in self.upgrade_each(&page.keys, overtakes) {
+            for (key, outcome) in self.upgrade_each(&page.keys) {
                 match outcome {
                     Ok(Outcome::Upgraded) => upgraded += 1,
                     Ok(Outcome::Pending) => debug!("{name} {key}: not upgraded yet"),
@@ -202,11 +201,7 @@ impl Upgrader {
             .is_ok()
     }
 
-    fn upgrade_each<'a>(
-        &self,
-        keys: &'a [String],
-        overtakes: bool,
-    ) -> Vec<(&'a str, Result<Outcome, Error>)> {
+    fn upgrade_each<'a>(&self, keys: &'a [String]) -> Vec<(&'a str, Result<Outcome, Error>)> {
         let next = AtomicUsize::new(0);
         let work = || {
             let mut outcomes = Vec::new();
@@ -214,7 +209,7 @@ impl Upgrader {
                 && let Some(key) = keys.get(next.fetch_add(1, Ordering::Relaxed))
             {
                 thread::sleep(PAUSE);
-                outcomes.push((key.as_str(), self.upgrade(key, overtakes)));
+                outcomes.push((key.as_str(), self.upgrade(key)));
             }
             outcomes
         };
@@ -230,7 +225,7 @@ impl Upgrader {
         })
     }
 
-    fn upgrade(&self, key: &str, overtakes: bool) -> Result<Outcome, Error> {
+    fn upgrade(&self, key: &str) -> Result<Outcome, Error> {
         // Each search would otherwise add a call to a mailbox that does not move.
         let summary = self.client.show(&self.name, key)?;
         let is_stuck = matches!(&*summary.status, "retrying" | "parked");
@@ -245,7 +240,7 @@ impl Upgrader {
         if is_stuck && is_upgrading {
             return Ok(Outcome::Failed(summary.reason));
         }
-        if is_upgrading || is_stuck && !overtakes {
+        if is_upgrading {
             return Ok(Outcome::Pending);
         }
         let client = self.client.with_timeout(RESULT_TIMEOUT);

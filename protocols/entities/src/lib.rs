@@ -76,6 +76,6 @@ pub use request::{ACCEPTED, Access, Filter, GREETING, GREETING_FRAMES, Request, 
 pub use task::{Assignment, Origin, OriginKind, Task, TaskId};
 pub use wakeup::Wakeup;
 pub use worker::{
-    FromWorker, Hello, MANIFEST, PROTOCOL_VARIABLE, SOURCES, ToWorker, UPGRADE, WORKER_VERSION,
-    is_type_name,
+    EXPECTED_MANIFEST, FromWorker, Hello, MANIFEST, PROTOCOL_VARIABLE, SOURCES, ToWorker, UPGRADE,
+    WORKER_VERSION, is_type_name,
 };

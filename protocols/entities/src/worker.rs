@@ -17,8 +17,10 @@ pub const SOURCES: &str = "code\t";
 
 /// Begins the message with a worker's manifest, which precedes its [`Hello`].
 pub const MANIFEST: &str = "manifest\t";
-/// Is set to 2 in the environment of a worker whose supervisor takes a [`MANIFEST`], and all that a
-/// manifest can declare.
+/// What was expected of a worker that begins with its [`Hello`], for an error.
+pub const EXPECTED_MANIFEST: &str = "`manifest` first. The application's version of Chatroom is \
+    too old: rebuild it with a current one, or upgrade the Python package `chatroom`";
+/// Is set to 2 in a worker's environment, which tells the worker to send its [`MANIFEST`].
 pub const PROTOCOL_VARIABLE: &str = "CHATROOM_WORKER_PROTOCOL";
 /// The handler that only stores a state in the worker's version.
 pub const UPGRADE: &str = "$upgrade";
@@ -29,7 +31,7 @@ const PING: &str = "ping";
 const PONG: &str = "pong";
 const DECLINED: &str = "full";
 
-/// A worker's first message.
+/// The message with which a worker says that it is ready.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hello<'a> {
     /// The entity types that it has.
@@ -123,8 +125,7 @@ pub enum FromWorker<'a> {
         /// Why, for people.
         reason: &'a str,
     },
-    /// The worker has no thread for a task, and has not begun it. Version 0.1.0 reads this as
-    /// [`Self::Again`].
+    /// The worker has no thread for a task, and has not begun it.
     Declined {
         /// The task.
         task: TaskId,

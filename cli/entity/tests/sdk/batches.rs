@@ -147,7 +147,7 @@ fn start_counters(mode: &str) -> Worker {
         let app = App::new().entity::<Counter<true>>();
         app.entity::<Counter<false>>().mock(roll).run();
     }
-    let mut worker = Worker::spawn_for("batches::a_mock_violates_no_io", mode, "2");
+    let mut worker = Worker::spawn("batches::a_mock_violates_no_io", mode);
     let manifest = worker.receive();
     let manifest: chatroom_entity::Value = manifest["manifest|".len()..].parse().unwrap();
     let declared = ["Noisy", "Pure"].map(|name| manifest["types"][name]["io"].as_bool());

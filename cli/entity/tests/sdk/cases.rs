@@ -524,18 +524,16 @@ fn play_on_server(worker: &mut Worker, lines: &[Line]) {
     assert_eq!(server.items(), stored.notes);
 }
 
-/// Starts the puppet's worker, for a supervisor with this version of the protocol.
-pub(crate) fn spawn_puppet(mode: &str, version: &str) -> Worker {
+pub(crate) fn spawn_puppet(mode: &str) -> Worker {
     if env::var_os("CHATROOM_WORKER").is_some() {
         puppet::app().run();
     }
-    Worker::spawn_for("cases::on_a_worker_of_chatroom_run", mode, version)
+    Worker::spawn("cases::on_a_worker_of_chatroom_run", mode)
 }
 
 pub(crate) fn start_puppet(mode: &str) -> Worker {
-    let mut worker = spawn_puppet(mode, "2");
-    assert!(worker.receive().starts_with("manifest|"));
-    assert_eq!(worker.receive(), "hello|1|Puppet");
+    let mut worker = spawn_puppet(mode);
+    worker.expect_greeting("Puppet");
     worker
 }
 

@@ -174,22 +174,21 @@ impl Worker {
         } else {
             "Till"
         };
-        assert_eq!(worker.receive(), format!("hello|1|{types}"));
+        worker.expect_greeting(types);
         worker
     }
 
     /// Starts this executable again, with a test that becomes a worker if `CHATROOM_WORKER` is set.
     pub(crate) fn spawn(test: &str, mode: &str) -> Self {
-        Self::spawn_for(test, mode, "")
+        let mut command = rerun(test);
+        command.env("CHATROOM_WORKER", mode);
+        Self::spawn_command(command.env("CHATROOM_WORKER_PROTOCOL", "2"))
     }
 
-    /// The same, for a supervisor with this version of the protocol.
-    pub(crate) fn spawn_for(test: &str, mode: &str, version: &str) -> Self {
+    pub(crate) fn spawn_command(command: &mut Command) -> Self {
         let (ours, theirs) = UnixStream::pair().unwrap();
         ours.set_read_timeout(Some(SECOND * 120)).unwrap();
-        let child = rerun(test)
-            .env("CHATROOM_WORKER", mode)
-            .env("CHATROOM_WORKER_PROTOCOL", version)
+        let child = command
             .stdin(OwnedFd::from(theirs))
             .stdout(Stdio::null())
             .stderr(Stdio::piped())
@@ -197,6 +196,12 @@ impl Worker {
             .unwrap();
         let socket = BufReader::new(ours);
         Self { child, socket }
+    }
+
+    /// Reads its manifest, and a `hello` with these types.
+    pub(crate) fn expect_greeting(&mut self, types: &str) {
+        assert!(self.receive().starts_with("manifest|"));
+        assert_eq!(self.receive(), format!("hello|1|{types}"));
     }
 
     /// Keeps a long run from filling the pipe of its log.

@@ -1,7 +1,7 @@
 //! What an application declares, and what follows from it for a supervisor.
 
 use crate::cases::spawn_puppet;
-use crate::fixture::{Worker, assert_contains};
+use crate::fixture::{Worker, assert_contains, rerun};
 use crate::tasks::Game;
 use chatroom_entity::{App, Context, Entity, Index, LazyMap, Map, Reply, Request, Result, Value};
 use chatroom_entity::{json, reply};
@@ -68,7 +68,7 @@ fn start() -> (Worker, Manifest) {
         let app = App::new().entity::<Order>().schemas::<Order>();
         app.entity::<Game>().run();
     }
-    let mut worker = Worker::spawn_for("manifest::types_are_described", "serve", "2");
+    let mut worker = Worker::spawn("manifest::types_are_described", "serve");
     let manifest = Manifest::parse(&worker.receive()["manifest|".len()..]).unwrap();
     assert_eq!(worker.receive(), "hello|1|Game|Order");
     (worker, manifest)
@@ -118,7 +118,7 @@ fn types_are_described() {
 
 #[test]
 fn so_are_tasks_the_hook_and_the_names_of_arguments() {
-    let mut worker = spawn_puppet("serve", "2");
+    let mut worker = spawn_puppet("serve");
     let manifest = Manifest::parse(&worker.receive()["manifest|".len()..]).unwrap();
     assert!(manifest.authorizes);
     let work = json!({"attempts": 2, "timeout": 60_000, "backoff": 1_000, "concurrency": 3});
@@ -130,9 +130,10 @@ fn so_are_tasks_the_hook_and_the_names_of_arguments() {
 }
 
 #[test]
-fn a_supervisor_that_would_ignore_the_hook_gets_no_worker() {
-    let log = spawn_puppet("serve", "").failure();
-    assert_contains(log, "this application has a hook: expected version 0.1.1");
+fn a_supervisor_that_takes_no_manifest_is_refused() {
+    let mut command = rerun("cases::on_a_worker_of_chatroom_run");
+    let log = Worker::spawn_command(command.env("CHATROOM_WORKER", "serve")).failure();
+    assert_contains(log, "`chatroom` is too old for this application");
 }
 
 #[test]

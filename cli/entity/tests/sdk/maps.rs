@@ -205,7 +205,7 @@ fn an_older_item_is_upgraded_and_a_newer_one_makes_the_call_wait() {
         App::new().entity::<Ledger>().run();
     }
     let test = "maps::an_older_item_is_upgraded_and_a_newer_one_makes_the_call_wait";
-    let mut worker = Worker::spawn_for(test, "serve", "2");
+    let mut worker = Worker::spawn(test, "serve");
     while !worker.receive().starts_with("hello") {}
     for (item, expected) in [
         ("[1]", Ok("[1,2,3]")),

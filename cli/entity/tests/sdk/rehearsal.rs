@@ -84,7 +84,7 @@ fn start() -> Worker {
         .run();
     }
     let mut worker = Worker::spawn("rehearsal::each_checked_state_is_read", "test");
-    assert_eq!(worker.receive(), "hello|1|Other|Purse");
+    worker.expect_greeting("Other|Purse");
     worker
 }
 

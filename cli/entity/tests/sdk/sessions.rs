@@ -27,7 +27,7 @@ fn start() -> Worker {
         "sessions::sessions_are_planned_beside_calls_and_waits",
         "test",
     );
-    assert_eq!(worker.receive(), "hello|1|Till");
+    worker.expect_greeting("Till");
     worker
 }
 

@@ -298,7 +298,6 @@ impl Leases {
                 self.confirm(id, u64::MAX);
                 vec![(id, Verdict::EventsRefused(why.to_owned()))]
             }
-            (Subject::End(id), Err(_)) if self.downgrade_end(id) => Vec::new(),
             (Subject::End(id), outcome) => {
                 if let Err(why) = outcome {
                     warn!("a server refuses the result of a task: {why}");
@@ -307,20 +306,6 @@ impl Leases {
                 Vec::new()
             }
         }
-    }
-
-    /// Replaces the end `invalid`, which earlier servers refuse, with `failed`. The next renewal
-    /// sends that. Returns false for any other end.
-    fn downgrade_end(&mut self, id: AttemptId) -> bool {
-        let end = self
-            .leases
-            .get_mut(&id)
-            .and_then(|lease| lease.end.as_mut());
-        let Some(End::Error(code @ Code::Invalid, _)) = end else {
-            return false;
-        };
-        *code = Code::Failed;
-        true
     }
 
     /// Drops an attempt's events up to the number `total`.

@@ -48,8 +48,6 @@ struct BackgroundTask {
 struct Model {
     now: Duration,
     is_broken: bool,
-    /// Whether the servers refuse the ending `invalid`.
-    is_old: bool,
     /// The servers that take no request, and those whose replies are lost.
     down: BTreeSet<usize>,
     mute: BTreeSet<usize>,
@@ -148,9 +146,6 @@ impl Model {
                 events.extend(progress.events.split('\t').map(str::to_owned));
             }
         } else if let Operation::End(lease, ending) = operation {
-            if self.is_old && matches!(ending, Ending::Result(Outcome::Error(Code::Invalid, _))) {
-                return Ending::unknown("invalid").to_result();
-            }
             self.end_attempt(lease.ticket.number, ending);
         }
         let [running, cancelled] = [false, true].map(|is_cancelled| {
@@ -338,14 +333,11 @@ impl World {
 }
 
 #[test]
-fn an_invalid_result_is_a_failure_for_earlier_servers() {
-    for (is_old, end) in [(false, "invalid"), (true, "failed")] {
-        let mut world = World::new();
-        world.model.is_old = is_old;
-        world.start("f", 1, "mistype 1");
-        world.run(4);
-        assert_eq!(world.ends(), [end]);
-    }
+fn a_mistyped_result_ends_as_invalid() {
+    let mut world = World::new();
+    world.start("f", 1, "mistype 1");
+    world.run(4);
+    assert_eq!(world.ends(), ["invalid"]);
 }
 
 #[test]

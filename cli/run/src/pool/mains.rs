@@ -152,8 +152,7 @@ impl Mains {
         if self.wanted > 1 && !self.has_saved_code {
             warn!(
                 "one worker runs all calls: --workers needs code that the supervisor can keep, \
-                 which is up to 10 MiB of Python modules with version 0.1.1 or later of the \
-                 package `chatroom`, or an executable on Linux"
+                 which is up to 10 MiB of Python modules, or an executable on Linux"
             );
         }
         // A worker that merely replaces a failed one is no deploy.

@@ -38,6 +38,8 @@ struct Model {
     saved_hello: Option<&'static str>,
     /// How many main workers there are besides the first.
     copies: usize,
+    /// Whether its workers send no manifest.
+    is_too_old: bool,
     /// The version of the code in each run.
     versions: Vec<u32>,
     /// The load at which a worker declines tasks.
@@ -61,9 +63,12 @@ impl Workers for Model {
         let first = failure.unwrap_or("hello\t1\tT");
         let process = self.processes.entry(worker).or_default();
         process.version = version;
-        process
-            .script
-            .push_back((self.now + LOAD_TIME, first.into()));
+        let manifest = (!self.is_too_old).then_some("manifest\t{}");
+        for line in manifest.into_iter().chain([first]) {
+            process
+                .script
+                .push_back((self.now + LOAD_TIME, line.into()));
+        }
         let limit = 2 + MAX_QUARANTINE_WORKERS + MAX_CULPRIT_WORKERS + MAX_DRAINING_WORKERS;
         assert!(self.processes.len() <= limit + MAX_SLOW_WORKERS + 6 * self.copies);
     }
@@ -700,8 +705,8 @@ fn only_a_reload_or_another_manifest_is_a_deploy() {
     while world.pool.last_worker < 4 {
         world.run_for(STEP);
     }
-    let line = "manifest\t{\"authorizes\": true}";
-    world.pool.handle_message(&mut world.model, 4, line);
+    let script = &mut world.model.processes.get_mut(&4).unwrap().script;
+    script[0].1 = "manifest\t{\"authorizes\": true}".into();
     world.run(1);
     assert!(world.pool.manifest().unwrap().authorizes);
 }
@@ -829,6 +834,22 @@ fn code_that_cannot_be_saved_has_one_main_worker() {
     world.pool.reload(&mut world.model);
     world.run(1);
     assert_eq!(world.versions(), [1]);
+}
+
+#[test]
+fn a_worker_without_a_manifest_is_refused_and_the_deployed_one_stays() {
+    let mut world = World::new();
+    world.model.is_too_old = true;
+    world.model.version = 1;
+    world.pool.reload(&mut world.model);
+    world.run(20);
+    assert_eq!((world.versions(), world.pool.last_worker), (vec![0], 2));
+
+    let fresh = World::with(Model {
+        is_too_old: true,
+        ..Model::default()
+    });
+    assert!(fresh.pool.outage().unwrap().contains("rebuild it"));
 }
 
 #[test]

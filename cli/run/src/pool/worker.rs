@@ -52,8 +52,8 @@ pub(super) struct Worker {
     pub(super) role: Role,
     pub(super) source: Source,
     pub(super) started: Duration,
-    /// What it has declared before its `hello`, if it is a successor or a copy.
-    pub(super) manifest: Manifest,
+    /// What it has declared before its `hello`. This is empty unless it is a successor or a copy.
+    pub(super) manifest: Option<Manifest>,
     /// Whether the code was reloaded since its start.
     pub(super) is_outdated: bool,
     /// Whether it was last given a single task.
@@ -84,7 +84,7 @@ impl Worker {
             role,
             source,
             started: now,
-            manifest: Manifest::default(),
+            manifest: None,
             is_outdated: false,
             is_alone: false,
             heard: None,

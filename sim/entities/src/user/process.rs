@@ -50,8 +50,8 @@
 //! object's `accepted`: an array with the `NAME` or `NAME:SUBJECT` of each warning that the tests
 //! accept.
 //!
-//! A warning is a sentence that ends in `[NAME:SUBJECT]` or `[NAME]`, so that an earlier simulator
-//! can print it too. One without a known name counts as `other`.
+//! A warning is a sentence that ends in `[NAME:SUBJECT]` or `[NAME]`. One without a known name
+//! counts as `other`.
 //!
 //! The answer to `rest` may be `holds JSON`, from which the summary is made. The object has
 //! `invariants`, an array with `[NAME, COUNT]` for each declared invariant and its evaluations
@@ -84,6 +84,7 @@ use super::console::{Breakpoints, PrivateFiles, Prompt, Snapshot};
 use crate::message::{excerpt, fields};
 use crate::rollout::Code;
 use crate::{Checked, violated};
+use chatroom_entity_protocol::{EXPECTED_MANIFEST, MANIFEST};
 use chatroom_manifest::Manifest;
 use chatroom_sim::observer::Violation;
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
@@ -152,13 +153,12 @@ impl Process {
             self.exchange(request, SETUP_TIMEOUT, activity)
                 .map_err(setup_error)
         };
-        let mut hello = next(request)?;
-        let mut manifest = Manifest::default();
-        if let Some(json) = hello.strip_prefix("manifest\t") {
-            let invalid = |expected: String| io::Error::other(unexpected(&hello, &expected));
-            manifest = Manifest::parse(json).map_err(invalid)?;
-            hello = next("")?;
-        }
+        let first = next(request)?;
+        let invalid = |expected: &str| io::Error::other(unexpected(&first, expected));
+        let json = first.strip_prefix(MANIFEST);
+        let json = json.ok_or_else(|| invalid(EXPECTED_MANIFEST))?;
+        let manifest = Manifest::parse(json).map_err(|why| invalid(&why))?;
+        let hello = next("")?;
         match fields(&hello) {
             ["hello", "1", kinds] if !kinds.is_empty() => Ok(Greeting {
                 kinds: kinds.split('\t').map(String::from).collect(),

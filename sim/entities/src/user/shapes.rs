@@ -271,12 +271,6 @@ impl Outline {
         Self { roots }
     }
 
-    /// Returns whether any studied state of a type has a field.
-    pub(super) fn has_field(&self, kind: &str, field: &str) -> bool {
-        let root = self.roots.get(&ROOT.on(kind).bits());
-        root.is_some_and(|root| root.members.contains_key(field))
-    }
-
     pub(super) fn shape(&self, entity: SavedEntity<'_>, work: &Work<'_>) -> Shape {
         let mut shape = Shape::default();
         let kind = ROOT.on(entity.kind);

@@ -157,8 +157,8 @@ impl Warning {
         }
     }
 
-    /// Reads a sentence that ends in `[NAME:SUBJECT]` or `[NAME]`. Those of earlier workers don't,
-    /// and get the name `fallback`.
+    /// Reads a sentence that ends in `[NAME:SUBJECT]` or `[NAME]`. Without a known name, it gets
+    /// the name `fallback`.
     pub(super) fn parse(sentence: &str, fallback: Name) -> Self {
         let named = sentence.strip_suffix(']').and_then(|open| {
             // A subject may have brackets too.

@@ -40,8 +40,6 @@ pub(super) const CHECK_NOTHING: &str = "check\t-\t-\t{}\n";
 const MAX_EVENTS: usize = 100_000;
 /// An entity of a backup with more items is checked once in a run, and not after each call.
 pub(super) const MAX_CHECKED_ITEMS: usize = 5_000;
-/// A workload with this many calls has a session, if its worker has any.
-const CALLS_TO_SHOW_SESSIONS: u64 = 500;
 
 /// Where the old version runs.
 enum Home {
@@ -78,8 +76,6 @@ pub(super) struct Worker {
     process: Process,
     new: Greeting,
     old: Option<(Greeting, Home)>,
-    /// Whether the old version may be asked for a session. A released executable would exit.
-    pub(super) old_has_sessions: bool,
     /// The messages that each process gets first, each with what it does then.
     setup: Vec<(String, String)>,
     /// What the worker has said of this run's invariants.
@@ -114,7 +110,6 @@ impl Worker {
             process,
             new,
             old: None,
-            old_has_sessions: true,
             setup: Vec::new(),
             coverage: None,
             warnings: Warnings::default(),
@@ -140,13 +135,6 @@ impl Worker {
     pub(super) fn spawn_old(&mut self, mut spawn: Spawn) -> io::Result<()> {
         let (process, greeting) = Process::start(&mut spawn)?;
         self.old = Some((greeting, Home::Own(spawn, process)));
-        // Only the old process gets this, since the new one may yet have to load its tests.
-        let process = self.process(Code::Old);
-        process.reset(0, Breakpoints::Fail)?;
-        let calls = generate(process, 0, CALLS_TO_SHOW_SESSIONS)?;
-        self.old_has_sessions = calls
-            .iter()
-            .any(|call| matches!(call, Directive::Session(_)));
         Ok(())
     }
 

@@ -86,9 +86,6 @@ impl Worker {
         let Session { name, seed, .. } = session;
         let message = format!("session\t{name}\t{seed}\t{}\n", history.date() / MS);
         for code in [self.serving, Code::New, Code::Old] {
-            if code == Code::Old && !self.old_has_sessions {
-                continue;
-            }
             let answer = self.ask_session(code, &message)?;
             if answer != "unknown" {
                 self.run.sessions.push(Begun {

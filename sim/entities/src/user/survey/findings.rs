@@ -137,8 +137,6 @@ pub(super) enum Concern {
         name: String,
         is_old: bool,
     },
-    /// A stored field that the new code does not know, and one that it has added.
-    Renamed(String, String),
     Large,
 }
 
@@ -344,7 +342,6 @@ impl Concern {
             Self::FailsLater(handler) => Some((Name::FailsAfterHorizon, part(handler))),
             Self::UnknownType { is_old } => (!is_old).then(|| (Name::UnknownType, kind.into())),
             Self::UnknownMap { name, is_old } => (!is_old).then(|| (Name::UnknownMap, part(name))),
-            Self::Renamed(field, _) => Some((Name::RenamedField, part(field))),
             Self::Large => None,
         }
     }
@@ -381,9 +378,6 @@ impl Concern {
             Self::UnknownMap { name: map, .. } => {
                 format!("the code has no map {kind}.{map}, so it can't reach those items of {who}")
             }
-            Self::Renamed(stored, added) => format!(
-                "{first} has data in the field {stored}, which the code does not know, and no stored state has {added}: if the field was renamed, move its data in `upgrade`"
-            ),
             Self::Large => format!(
                 "the state of {who} is above half of the limit of {} KiB, with {detail}: keep a large collection in a map",
                 MAX_PAYLOAD >> 10

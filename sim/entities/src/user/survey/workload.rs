@@ -10,15 +10,10 @@ use crate::rollout::Code;
 use crate::user::ApplicationTest;
 use crate::user::deploy::without_rollouts;
 use crate::user::samples::Samples;
-use crate::user::warning::Name;
-use chatroom_agents::backup::saved::SavedEntity;
-use chatroom_entity_protocol::testing::has_data;
 use chatroom_entity_protocol::{Invocation, Lineage, Origin};
-use chatroom_manifest::VERSION_FIELD;
 use chatroom_sim::names::Host;
 use chatroom_sim::random::Choice;
-use serde_json::{Map, Value};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
@@ -31,14 +26,8 @@ const VARIANTS: usize = 3;
 const SESSIONS: usize = 8;
 const MAX_TRIALS: usize = 8_000;
 
-/// The calls to one type, and the fields that each version writes into a new entity.
-#[derive(Default)]
-struct Calls {
-    /// Each with whether it fails at an entity that nothing has prepared for it.
-    calls: Vec<(ClientCall, bool)>,
-    new_fields: BTreeSet<String>,
-    old_fields: BTreeSet<String>,
-}
+/// The calls to one type, each with whether it fails at an entity that nothing has prepared for it.
+type Calls = Vec<(ClientCall, bool)>;
 
 fn trial(ClientCall { call, lineage, .. }: &ClientCall) -> Trial<'_> {
     Trial {
@@ -57,10 +46,6 @@ fn trial(ClientCall { call, lineage, .. }: &ClientCall) -> Trial<'_> {
         delay: Duration::ZERO,
         written: None,
     }
-}
-
-fn members(state: Option<&str>) -> Map<String, Value> {
-    serde_json::from_str(state.unwrap_or_default()).unwrap_or_default()
 }
 
 impl ApplicationTest {
@@ -126,17 +111,16 @@ impl Surveyor<'_> {
         let entities = samples.representatives().iter();
         let entities = entities.filter_map(|address| self.backup.get(address));
         let mut trials = entities.flat_map(|entity| {
-            let own = by_type.get(entity.kind).into_iter();
-            own.flat_map(move |own| own.calls.iter().map(move |call| (entity, own, call)))
+            let calls = by_type.get(entity.kind).into_iter().flatten();
+            calls.map(move |call| (entity, call))
         });
-        for (entity, own, (call, needs_state)) in trials.by_ref().take(MAX_TRIALS) {
+        for (entity, (call, needs_state)) in trials.by_ref().take(MAX_TRIALS) {
             if self.findings.is_conclusive() {
                 break;
             }
             let mut call = call.clone();
             call.call.target.entity.key = entity.key.into();
             let ending = self.dry_run(Code::New, trial(&call), Some(entity))?;
-            self.compare_fields(entity, own, &ending);
             let Ending::Failed(failure) = &ending else {
                 continue;
             };
@@ -176,45 +160,12 @@ impl Surveyor<'_> {
             if self.worker.has_old() {
                 let old = self.dry_run(Code::Old, trial(&made), None)?;
                 needs_state = matches!(&old, Ending::Failed(failure) if !failure.ends_worker);
-                own.old_fields.extend(members(old.state()).keys().cloned());
             }
             let new = self.dry_run(Code::New, trial(&made), None)?;
-            own.new_fields.extend(members(new.state()).keys().cloned());
             if !matches!(&new, Ending::Failed(failure) if failure.ends_worker || !needs_state) {
-                own.calls.push((made, needs_state));
+                own.push((made, needs_state));
             }
         }
         Ok(by_type)
-    }
-
-    /// Warns if a field may have been renamed. A worker keeps a field that it does not know, so the
-    /// sign is a field that a call leaves in a stored state, and does not write into a new one.
-    fn compare_fields(&mut self, entity: SavedEntity<'_>, own: &Calls, ending: &Ending) {
-        // Workers tell by themselves, and at any depth, except for executables of 0.1.1 or before.
-        let mut reported = self.findings.reported.iter();
-        if reported.any(|warning| matches!(warning.name(), Name::RenamedField | Name::Other)) {
-            return;
-        }
-        let is_added = |field: &&String| {
-            *field != VERSION_FIELD
-                && !own.old_fields.contains(*field)
-                && !self.backup.outline().has_field(entity.kind, field)
-        };
-        let Some(added) = own.new_fields.iter().find(is_added) else {
-            return;
-        };
-        let before = members(Some(entity.state));
-        let after = members(ending.state());
-        if before.get(VERSION_FIELD) != after.get(VERSION_FIELD) {
-            return;
-        }
-        for (field, value) in &before {
-            let was_known = own.old_fields.is_empty() || own.old_fields.contains(field);
-            let is_kept = after.get(field) == Some(value) && has_data(&value.to_string());
-            if was_known && is_kept && !own.new_fields.contains(field) {
-                let concern = Concern::Renamed(field.clone(), added.clone());
-                self.findings.note(entity, concern, "");
-            }
-        }
     }
 }
