@@ -144,7 +144,7 @@ impl Up {
         };
         let about = match (&settings.source, settings.servers) {
             (Source::Watched(watched), _) => format!("Watch {}", watched.name),
-            (Source::Recorded(_), _) => "Watch the recording".to_owned(),
+            (Source::Recorded(_) | Source::Script(_), _) => "Watch the recording".to_owned(),
             (Source::Started(_) | Source::Foreign(_), 1) => {
                 "Starting 1 server. Watch and control it".to_owned()
             }
@@ -155,7 +155,9 @@ impl Up {
         let end = match (&settings.source, settings.servers) {
             (Source::Started(_) | Source::Foreign(_), 1) => "Ctrl-C stops it",
             (Source::Started(_) | Source::Foreign(_), _) => "Ctrl-C stops them",
-            (Source::Watched(_) | Source::Recorded(_), _) => "Ctrl-C closes the page",
+            (Source::Watched(_) | Source::Recorded(_) | Source::Script(_), _) => {
+                "Ctrl-C closes the page"
+            }
         };
         let is_foreign = matches!(settings.source, Source::Foreign(_));
         let has_rooms = settings.protocol == Choice::Chat && !is_foreign;
@@ -176,7 +178,7 @@ impl Up {
             // If the address cannot be printed, the grid can still be ended.
             let _ = output::print_line(format_args!("{text}{end}"));
         };
-        chatroom_up::run_with_flaw(settings, self.broken, stop.source(), ready)
+        chatroom_up::run(settings, stop.source(), ready)
             .map_err(|error| cannot_show(&error, self.port))?;
         Ok(ExitCode::SUCCESS)
     }
@@ -209,6 +211,7 @@ impl Up {
                 binary,
                 runtime: self.runtime.name(),
                 state,
+                injected_bug: self.broken,
             }),
         })
     }

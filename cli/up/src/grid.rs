@@ -8,7 +8,6 @@ use crate::link_direction::LinkDirection;
 use crate::message_index::MessageIndex;
 use crate::networks::Networks;
 use crate::plan::ActionLog;
-use crate::script::Script;
 use crate::server::{Server, Status};
 use crate::settings::{Foreign, Settings, Source};
 use chatroom_sim::names::Host;
@@ -95,8 +94,6 @@ pub(crate) struct Grid {
     pub(crate) entities: Result<crate::entities::Clients, String>,
     /// Set if the grid runs the demo shop of agents.
     pub(crate) shop_servers: Option<ShopServers>,
-    /// Set if a lab's master runs the servers.
-    pub(crate) script: Option<Script>,
 }
 
 impl Grid {
@@ -141,7 +138,7 @@ impl Grid {
                 Role::Speak => &["say"],
                 Role::Admin => &["say", "kill", "change", "repair"],
             },
-            Source::Recorded(_) => &[],
+            Source::Recorded(_) | Source::Script(_) => &[],
         }
     }
 
@@ -234,7 +231,9 @@ impl Grid {
     pub(crate) fn foreign(&self) -> Option<&Foreign> {
         match &self.settings.source {
             Source::Foreign(foreign) => Some(foreign),
-            Source::Started(_) | Source::Watched(_) | Source::Recorded(_) => None,
+            Source::Started(_) | Source::Watched(_) | Source::Recorded(_) | Source::Script(_) => {
+                None
+            }
         }
     }
 

@@ -51,7 +51,6 @@ pub use settings::{Foreign, Protocol, Settings, Source, Started, Watched};
 
 use crate::agents::shop_server::ShopServers;
 use crate::grid::Grid;
-use chatroom_agents::flaws::Flaw;
 use smol::{Async, LocalExecutor};
 use std::io;
 use std::net::{Ipv4Addr, TcpListener};
@@ -73,65 +72,19 @@ pub fn run(
     stop: &UnixStream,
     ready: impl FnOnce(&str, &[u16]),
 ) -> io::Result<()> {
-    run_with_flaw(settings, None, stop, ready)
-}
-
-/// Like [`run`], but injects the bug `flaw` into the servers. The bug applies only to
-/// [`Source::Started`] servers that run agents.
-///
-/// # Errors
-/// As `run`.
-pub fn run_with_flaw(
-    settings: Settings,
-    flaw: Option<Flaw>,
-    stop: &UnixStream,
-    ready: impl FnOnce(&str, &[u16]),
-) -> io::Result<()> {
-    serve(settings, flaw, None, stop, ready)
-}
-
-/// Like [`run`], but shows the servers that the master of a script starts.
-///
-/// # Errors
-/// As `run`.
-pub fn run_script(
-    script: Script,
-    protocol: Protocol,
-    servers: u16,
-    port: u16,
-    stop: &UnixStream,
-    ready: impl FnOnce(&str),
-) -> io::Result<()> {
-    // To the web UI this is a recording that is still being made: it can touch no server.
-    let source = Source::Recorded(Vec::new());
-    let settings = Settings {
-        servers,
-        protocol,
-        port,
-        source,
-    };
-    serve(settings, None, Some(script), stop, |address, _| {
-        ready(address)
-    })
-}
-
-fn serve(
-    settings: Settings,
-    flaw: Option<Flaw>,
-    script: Option<Script>,
-    stop: &UnixStream,
-    ready: impl FnOnce(&str, &[u16]),
-) -> io::Result<()> {
     raise_descriptors();
-    let is_started = matches!(settings.source, Source::Started(_));
-    let is_shop = is_started && settings.protocol == Protocol::Agents;
-    let shop_servers = is_shop.then(|| ShopServers::new(flaw)).transpose()?;
+    let shop_servers = match (&settings.source, settings.protocol) {
+        (Source::Started(started), Protocol::Agents) => {
+            Some(ShopServers::new(started.injected_bug)?)
+        }
+        _ => None,
+    };
     let page = TcpListener::bind((Ipv4Addr::LOCALHOST, settings.port))?;
     let port = page.local_addr()?.port();
     let token = http::token()?;
     let stop = Async::new(stop.try_clone()?)?;
     let executor = Rc::new(LocalExecutor::new());
-    let grid = Grid::new(settings, shop_servers, script, Rc::clone(&executor))?;
+    let grid = Grid::new(settings, shop_servers, Rc::clone(&executor))?;
     smol::block_on(executor.run(async {
         let begun = grid.begin();
         if begun.is_ok() {

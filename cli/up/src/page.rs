@@ -91,20 +91,18 @@ impl Grid {
             Source::Started(started) => ("started", started.runtime.into()),
             Source::Foreign(foreign) => ("started", name(&foreign.directory)),
             Source::Watched(watched) => ("watched", (&*watched.name).into()),
-            Source::Recorded(_) => match &self.script {
-                Some(script) if self.replayed_at.get().is_none() => {
-                    ("started", (&*script.name).into())
-                }
-                Some(script) => ("recorded", (&*script.name).into()),
-                None => ("recorded", "recorded".into()),
+            Source::Recorded(_) => ("recorded", "recorded".into()),
+            Source::Script(script) => match self.replayed_at.get() {
+                None => ("started", (&*script.name).into()),
+                Some(_) => ("recorded", (&*script.name).into()),
             },
         };
         let shows_texts = protocol.is_chat() || protocol == Protocol::Paxos;
         // Decisions appear only in the logs of our servers.
         let shows_decisions =
             protocol == Protocol::Commit && !self.is_watched() && self.foreign().is_none();
-        let has_logs =
-            shows_texts || (self.script.is_none() && (shows_decisions || kind == "recorded"));
+        let is_script = matches!(self.settings.source, Source::Script(_));
+        let has_logs = shows_texts || (!is_script && (shows_decisions || kind == "recorded"));
         let servers = self.servers.borrow();
         let unrecorded = servers.iter().enumerate();
         let unrecorded = unrecorded.filter(|(_, server)| server.is_unrecorded);

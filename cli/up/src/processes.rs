@@ -43,7 +43,7 @@ impl Grid {
                 command
             }
             Source::Foreign(foreign) => foreign.command(),
-            Source::Watched(_) | Source::Recorded(_) => {
+            Source::Watched(_) | Source::Recorded(_) | Source::Script(_) => {
                 return Err(io::Error::other("it was not started by this program"));
             }
         };
@@ -234,7 +234,7 @@ impl Grid {
         match &self.settings.source {
             Source::Started(started) => drop(fs::remove_dir_all(&started.state)),
             Source::Foreign(_) => networks::kill_orphans(),
-            Source::Watched(_) | Source::Recorded(_) => {}
+            Source::Watched(_) | Source::Recorded(_) | Source::Script(_) => {}
         }
     }
 }

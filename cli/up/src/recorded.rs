@@ -256,7 +256,7 @@ mod tests {
             port: 0,
             source: Source::Recorded(events),
         };
-        let grid = Grid::new(settings, None, None, Rc::new(LocalExecutor::new())).unwrap();
+        let grid = Grid::new(settings, None, Rc::new(LocalExecutor::new())).unwrap();
         grid.begin().unwrap();
         grid
     }

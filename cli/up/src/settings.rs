@@ -2,6 +2,8 @@
 
 use crate::networks::Networks;
 use crate::recorded_event::RecordedEvent;
+use crate::script::Script;
+use chatroom_agents::flaws::Flaw;
 use chatroom_tls::{Credentials, Role};
 use std::path::PathBuf;
 use std::process::Command;
@@ -9,7 +11,7 @@ use std::process::Command;
 pub use chatroom_serve::Choice as Protocol;
 
 /// The grid to show, and the port of the web UI.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub struct Settings {
     /// The number of servers, from 1 to [`MAX_SERVERS`](crate::MAX_SERVERS).
     pub servers: u16,
@@ -22,7 +24,7 @@ pub struct Settings {
 }
 
 /// Where the servers run.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub enum Source {
     /// Chatroom's own servers, which are started on this machine and stopped when the web UI exits.
     Started(Started),
@@ -32,6 +34,8 @@ pub enum Source {
     Watched(Watched),
     /// A past run, given as its events in order of time.
     Recorded(Vec<RecordedEvent>),
+    /// Servers that a lab's master starts and controls. The web UI can touch none of them.
+    Script(Script),
 }
 
 /// Servers that are started on this machine.
@@ -44,6 +48,8 @@ pub struct Started {
     pub runtime: &'static str,
     /// The directory for their persistent state. It is created at the start and removed at the end.
     pub state: PathBuf,
+    /// A bug to inject, if the servers run agents.
+    pub injected_bug: Option<Flaw>,
 }
 
 /// Third-party servers, such as a student's solution of a lab, that are started on this machine.

@@ -5,7 +5,6 @@ use crate::grid::{ForeignLinks, Grid};
 use crate::history::FRAME;
 use crate::link_direction::LinkDirection;
 use crate::message_index::MessageIndex;
-use crate::script::Script;
 use crate::server::{Server, Status};
 use crate::settings::{Protocol, Settings, Source};
 use crate::{client, entities, foreign, networks, ports, relay};
@@ -29,7 +28,6 @@ impl Grid {
     pub(crate) fn new(
         settings: Settings,
         shop_servers: Option<ShopServers>,
-        script: Option<Script>,
         executor: Rc<LocalExecutor<'static>>,
     ) -> io::Result<Rc<Self>> {
         let n = usize::from(settings.servers);
@@ -40,7 +38,7 @@ impl Grid {
             Source::Foreign(_) => {
                 client_ports = ports::client_ports(settings.servers, std::process::id())?
             }
-            Source::Watched(_) | Source::Recorded(_) => {}
+            Source::Watched(_) | Source::Recorded(_) | Source::Script(_) => {}
         }
         let ports: Vec<_> = match &found[..] {
             [] => client_ports.iter().map(|(port, _)| (*port, 0)).collect(),
@@ -54,9 +52,10 @@ impl Grid {
             step: Cell::new(FRAME),
             addresses: match &settings.source {
                 Source::Watched(watched) => watched.addresses.clone(),
-                Source::Started(_) | Source::Foreign(_) | Source::Recorded(_) => {
-                    ports.iter().map(|(client, _)| local(*client)).collect()
-                }
+                Source::Started(_)
+                | Source::Foreign(_)
+                | Source::Recorded(_)
+                | Source::Script(_) => ports.iter().map(|(client, _)| local(*client)).collect(),
             },
             ports,
             servers: RefCell::new((0..n).map(|_| Server::default()).collect()),
@@ -72,7 +71,6 @@ impl Grid {
             agents: RefCell::default(),
             entities: entities::client(&settings),
             shop_servers,
-            script,
             settings,
         });
         for (dialler, found) in found.into_iter().enumerate() {
@@ -95,9 +93,6 @@ impl Grid {
 
     /// Starts the servers, watches them, or shows a script or a recording.
     pub(crate) fn begin(self: &Rc<Self>) -> io::Result<()> {
-        if let Some(script) = &self.script {
-            return script.follow(self);
-        }
         match &self.settings.source {
             Source::Started(_) => (0..self.n()).try_for_each(|id| self.start(id))?,
             Source::Foreign(_) => {
@@ -107,6 +102,7 @@ impl Grid {
             Source::Watched(_) => {
                 (0..self.n()).for_each(|id| self.spawn(client::watch(Rc::clone(self), id)));
             }
+            Source::Script(script) => return script.follow(self),
             Source::Recorded(events) => {
                 self.replay(events);
                 return Ok(());

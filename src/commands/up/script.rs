@@ -5,7 +5,7 @@ use crate::commands::lab;
 use chatroom_host::failure::Failure;
 use chatroom_host::output;
 use chatroom_serve::Choice;
-use chatroom_up::Script;
+use chatroom_up::{Script, Settings, Source};
 use clap::ValueEnum;
 use std::io::{Read, Write};
 use std::net::Shutdown;
@@ -46,7 +46,7 @@ pub(super) fn run(
         return Ok(ExitCode::FAILURE);
     }
     let name = file.file_name().unwrap_or_default().to_string_lossy();
-    let ready = |address: &str| {
+    let ready = |address: &str, _: &[u16]| {
         let _ = output::print_line(format_args!(
             "Running {name}. Watch and rewind it at\n\n    {address}\n\nCtrl-C closes the page\n"
         ));
@@ -55,7 +55,13 @@ pub(super) fn run(
     };
     let shown = records.try_clone().and_then(|records| {
         let script = Script::new(&name, foreign.is_some(), records);
-        chatroom_up::run_script(script, protocol, servers, port, stop, ready)
+        let settings = Settings {
+            servers,
+            protocol,
+            port,
+            source: Source::Script(script),
+        };
+        chatroom_up::run(settings, stop, ready)
     });
     // This makes the master stop its servers, as it does if this process is killed.
     let _ = records.shutdown(Shutdown::Both);
