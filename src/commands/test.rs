@@ -73,12 +73,9 @@ pub(crate) struct Test {
     /// calls and faults.
     #[arg(long, value_parser = range, value_name = "N|A..B", default_value = "0..100")]
     seeds: Range<u64>,
-    /// The first seed. This is an older way to give A in `--seeds A..B`.
-    #[arg(long, value_name = "SEED")]
-    first_seed: Option<u32>,
     /// Replay the calls and faults that a failed test saved in this file. On a terminal, Python's
     /// breakpoint() opens the debugger.
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["seeds", "first_seed", "failures"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["seeds", "failures"])]
     replay: Option<PathBuf>,
     /// Show every line of a failure's trace, instead of collapsing repeated lines.
     #[arg(long)]
@@ -171,22 +168,8 @@ fn limit(text: &str) -> Result<Limit, String> {
 }
 
 impl Test {
-    fn seeds(&self) -> Result<Range<u64>, Failure> {
-        let Range { start, end } = self.seeds;
-        match self.first_seed.map(u64::from) {
-            None => Ok(start..end),
-            Some(first) if start == 0 => Ok(first..first.saturating_add(end)),
-            Some(first) => Err(Failure::usage(
-                format!(
-                    "--first-seed {first} with --seeds {start}..{end}: both name the first seed"
-                ),
-                "leave --first-seed out",
-            )),
-        }
-    }
-
     pub(crate) fn run(&self) -> Result<ExitCode, Failure> {
-        let seeds = self.seeds()?;
+        let seeds = self.seeds.clone();
         let agents = match &self.grid {
             Some(path) => GridFile::read(path)?.agents(&agents::types())?,
             None => Composition::default(),

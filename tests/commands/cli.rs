@@ -55,12 +55,12 @@ fn invalid_values_get_an_error_and_a_hint() {
              hint: --suspicion must be longer than --heartbeat\n",
         ),
         (
-            "serve 0 3 10000 --max-text 10000000",
+            "serve 0 3 10000 --max-message 10000000",
             "error: --max-message 10000000 requires --max-watch of at least 10000016, but it is 8388608\n\
              hint: `chatroom serve --help` describes each value\n",
         ),
         (
-            "serve 0 3 10000 --max-text 99999 --max-lag 65536 --max-high-water 65536",
+            "serve 0 3 10000 --max-message 99999 --max-lag 65536 --max-high-water 65536",
             "error: --max-message 99999 requires --max-lag of at least 100008, but it is 65536\n\
              hint: `chatroom serve --help` describes each value\n",
         ),

@@ -53,43 +53,12 @@ fn environment_variables_configure_a_server() {
         .env("CHATROOM_BASE_PORT", "4000")
         .env("CHATROOM_RUNTIME", "smol")
         .env("CHATROOM_LOG", "off")
-        .env("CHATROOM_MAX_TEXT", "5");
+        .env("CHATROOM_MAX_MESSAGE", "5");
     let server = Server::spawn(command, host, 10_001);
     let mut master = server.master();
     assert_eq!(master.ask("alive"), "alive 1");
     assert!(master.ask("broadcast 123456").starts_with("error "));
     assert!(TcpStream::connect((host, 4001)).is_ok());
-}
-
-#[test]
-fn renamed_variables_have_both_names() {
-    for (name, former, error) in [
-        ("CHATROOM_CLIENTS", "CHATROOM_MASTERS", "'0' for '--clients"),
-        (
-            "CHATROOM_MAX_CLIENTS",
-            "CHATROOM_MAX_MASTERS",
-            "--max-clients 0: expected",
-        ),
-        (
-            "CHATROOM_MAX_MESSAGE",
-            "CHATROOM_MAX_TEXT",
-            "--max-message 0: expected",
-        ),
-    ] {
-        // The error for an invalid value shows which option received it.
-        for (value, former_value) in [("0", ""), ("", "0"), ("0", "0")] {
-            let mut command = chatroom(&serve(host(), 0, 1, ""));
-            command.envs([(name, value), (former, former_value)]);
-            let output = command.output().unwrap();
-            assert!(text(&output.stderr).contains(error), "{output:?}");
-        }
-    }
-    let mut command = chatroom(&serve(host(), 0, 1, ""));
-    command.envs([("CHATROOM_MAX_MESSAGE", "0"), ("CHATROOM_MAX_TEXT", "5")]);
-    let output = command.output().unwrap();
-    let error = "error: CHATROOM_MAX_MESSAGE=0 conflicts with CHATROOM_MAX_TEXT=5\n";
-    assert!(text(&output.stderr).starts_with(error), "{output:?}");
-    assert_eq!(output.status.code(), Some(2));
 }
 
 #[test]
@@ -99,7 +68,7 @@ fn an_empty_variable_counts_as_unset() {
     let held = text(&run("serve --help").stdout).to_owned();
     let named = held.split("[env: ").skip(1);
     let mut names: Vec<_> = named.filter_map(|rest| rest.split('=').next()).collect();
-    assert_eq!(names.len(), 54, "{names:?}");
+    assert_eq!(names.len(), 51, "{names:?}");
     names.retain(|name| *name != "CHATROOM_HOST");
     command.envs(names.iter().map(|name| (name, "")));
     command.args(["--host", &host.to_string()]);
@@ -113,7 +82,11 @@ fn an_empty_variable_counts_as_unset() {
 fn an_unknown_variable_is_an_error_that_suggests_the_nearest_name() {
     for (name, hint) in [
         ("CHATROOM_HOSTS", "did you mean CHATROOM_HOST? "),
-        ("CHATROOM_MAXTEXT", "did you mean CHATROOM_MAX_TEXT? "),
+        ("CHATROOM_MAXMESSAGE", "did you mean CHATROOM_MAX_MESSAGE? "),
+        // Ignoring these would lift a limit, or move the clients' port.
+        ("CHATROOM_MASTERS", ""),
+        ("CHATROOM_MAX_MASTERS", ""),
+        ("CHATROOM_MAX_TEXT", ""),
         ("CHATROOM_heartbeat", ""),
         ("CHATROOM_", ""),
     ] {
@@ -158,7 +131,10 @@ fn every_variable_in_the_sources_is_known() {
     let wrong = [
         "HOSTS",
         "HOTS",
-        "MAXTEXT",
+        "MAXMESSAGE",
+        "MASTERS",
+        "MAX_MASTERS",
+        "MAX_TEXT",
         "MAXLOG",
         "LOGS",
         "SOMETHING_ELSE",
@@ -174,9 +150,7 @@ fn every_variable_in_the_sources_is_known() {
             "CHATROOM_STATE" => (name, "target/tmp"),
             "CHATROOM_DURABILITY" => (name, "memory"),
             "CHATROOM_HOST" => (name, "127.0.0.1"),
-            "CHATROOM_LISTEN" | "CHATROOM_CLIENTS" | "CHATROOM_MASTERS" | "CHATROOM_METRICS" => {
-                (name, "127.0.0.1:0")
-            }
+            "CHATROOM_LISTEN" | "CHATROOM_CLIENTS" | "CHATROOM_METRICS" => (name, "127.0.0.1:0"),
             "CHATROOM_ROUTE" => (name, "0=localhost:1"),
             "CHATROOM_RUNTIME" => (name, "std"),
             "CHATROOM_LOG" => (name, "off"),

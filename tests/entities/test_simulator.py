@@ -105,10 +105,7 @@ class Simulator(unittest.TestCase):
         self.write("def act(self, ctx): self.count += 1")
         self.assertEqual(self.expect(0, "--seeds", "2"), self.expect(0, "--seeds", "0..2", "--hang-after", "1m"))
         self.write("def act(self, ctx): raise KeyError(7)")
-        report = self.expect(1, "--seeds", "5..7")
-        self.assertIn("seed 5 violates", report)
-        self.assertEqual(self.expect(1, "--first-seed", "5", "--seeds", "2"), report)
-        self.assertIn("both name the first seed", self.expect(2, "--first-seed", "5", "--seeds", "5..7"))
+        self.assertIn("seed 5 violates", self.expect(1, "--seeds", "5..7"))
 
     def test_built_in_properties(self):
         for name, body in {

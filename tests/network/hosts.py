@@ -217,7 +217,7 @@ def store(options):
         network, choose, processes = grid.network, grid.network.random, grid.processes
 
         def start(number):
-            grid.start(number, '--masters', network.hosts[number].address + ':10000', '--state', grid.folder)
+            grid.start(number, '--clients', network.hosts[number].address + ':10000', '--state', grid.folder)
 
         network.set(delay=0.003, jitter=0.002, loss=0.01)
         for number in ALL:

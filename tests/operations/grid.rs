@@ -170,7 +170,7 @@ fn command_line_overrides_environment_overrides_file() {
     let file = GridFile::new(&format!("max-text = 3\n{text}"));
     let takes = |environment: &str, options: &str, longest: usize| {
         let mut command = chatroom(&format!("serve --grid {file} {options}"));
-        command.envs([("CHATROOM_ID", "0"), ("CHATROOM_MAX_TEXT", environment)]);
+        command.envs([("CHATROOM_ID", "0"), ("CHATROOM_MAX_MESSAGE", environment)]);
         let server = Server::spawn(command, host, 10_000);
         let mut master = server.master();
         let right = "x".repeat(longest);
@@ -185,7 +185,7 @@ fn command_line_overrides_environment_overrides_file() {
     };
     takes("", "", 4);
     takes("5", "", 5);
-    takes("5", "--max-text 6", 6);
+    takes("5", "--max-message 6", 6);
 }
 
 #[test]

@@ -30,7 +30,7 @@ fn the_start_logs_addresses_and_expected_peers() {
     for runtime in RUNTIMES {
         let host = host();
         let options = format!(
-            "--log info --runtime {runtime} --metrics {host}:0 --max-text 99 --heartbeat 300"
+            "--log info --runtime {runtime} --metrics {host}:0 --max-message 99 --heartbeat 300"
         );
         let (_server, log) = logged(host, 1, 4, &options);
         log.wait_for(&["INFO listening server=1"]);
@@ -97,7 +97,7 @@ fn every_close_is_logged_with_its_reason() {
     repeat_if_stalled(|| {
         for runtime in RUNTIMES {
             let host = host();
-            let options = format!("--log info --runtime {runtime} --max-masters 2");
+            let options = format!("--log info --runtime {runtime} --max-clients 2");
             let (server, log) = logged(host, 1, 3, &options);
             server.connect(10_001).write_all(b"alive\n").unwrap();
             for (lines, level, reason) in [
@@ -132,7 +132,7 @@ fn a_connection_closed_at_a_limit_is_logged() {
 }
 
 fn check_limits_are_logged(runtime: &str) {
-    let limits = "--max-unidentified 2 --max-masters 1 --max-text 1000 --max-watch 2000 \
+    let limits = "--max-unidentified 2 --max-clients 1 --max-message 1000 --max-watch 2000 \
                   --heartbeat 10000 --suspicion 30000";
     let options = format!("{limits} --log info --runtime {runtime}");
     let (server, log) = logged(host(), 0, 3, &options);

@@ -23,7 +23,7 @@ fn check(server: &Server, replies: &[(&str, &str)]) {
 #[test]
 fn a_chat_says_why_it_refuses() {
     let host = host();
-    let server = Server::new(host, 0, 1, "--max-text 99 --max-log 99 --max-masters 2");
+    let server = Server::new(host, 0, 1, "--max-message 99 --max-log 99 --max-clients 2");
     let long = format!("broadcast {}", "x".repeat(100));
     let full = format!("{}\n{0}", &long[..long.len() - 1]);
     check(

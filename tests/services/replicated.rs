@@ -185,7 +185,7 @@ fn servers_with_different_limits_decide_together() {
     for runtime in RUNTIMES {
         let options =
             format!("--protocol kv --runtime {runtime} --state {{folder}} {SLOW_SUSPICION}");
-        let small = format!("{options} --max-text 1000");
+        let small = format!("{options} --max-message 1000");
         let mut group = Group::each([options.clone(), options, small]);
         group.wait_for(0, "put a 1", "ok");
         group.kill(2);

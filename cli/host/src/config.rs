@@ -1,10 +1,10 @@
 //! Builds a node's configuration from the options, and reports invalid values by their options.
 
-use crate::aliases::current_name;
 use crate::client_addresses;
 use crate::failure::Failure;
 use crate::process;
 use crate::serve::Serve;
+use crate::stored_names::option_name;
 use chatroom_core::{Config, ConfigError, Node, Protocol};
 
 impl Serve {
@@ -90,5 +90,5 @@ pub(crate) fn config_failure(error: ConfigError) -> Failure {
 
 /// Returns the option for the limit that the core calls `name`.
 fn limit_option(name: &str) -> String {
-    format!("--{}", current_name(&format!("max-{name}")))
+    format!("--{}", option_name(&format!("max-{name}")))
 }

@@ -1,6 +1,5 @@
 //! Detects misspelt environment variables, which would otherwise be ignored silently.
 
-use crate::aliases::{ALIASES, Alias};
 use crate::failure::Failure;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Command};
@@ -37,8 +36,8 @@ pub fn has_variables() -> bool {
     env::vars_os().any(|(name, _)| name.as_encoded_bytes().starts_with(PREFIX.as_bytes()))
 }
 
-/// Rejects a `CHATROOM_` variable that is unknown, whose value is in quotation marks, or that
-/// contradicts the same variable under its former name. An empty variable counts as unset.
+/// Rejects a `CHATROOM_` variable that is unknown, or whose value is in quotation marks. An empty
+/// variable counts as unset.
 ///
 /// # Errors
 /// Names the variable, and the closest name among the options of `command` and its subcommands.
@@ -46,14 +45,7 @@ pub fn check_environment(command: &Command) -> Result<(), Failure> {
     let subcommands = command.get_subcommands().chain([command]);
     let options = subcommands.flat_map(Command::get_arguments);
     let names = options.filter_map(|option| option.get_env()?.to_str());
-    let mut known: Vec<_> = names.collect();
-    for alias in &ALIASES {
-        let both = [alias.variable, alias.former_variable];
-        if both.iter().any(|name| known.contains(name)) {
-            check_agreement(alias)?;
-            known.extend(both);
-        }
-    }
+    let known: Vec<_> = names.collect();
     let given = env::vars_os().filter(|(name, value)| {
         !value.is_empty() && !is_set_by_kubernetes(&name.to_string_lossy())
     });
@@ -85,24 +77,6 @@ pub fn check_environment(command: &Command) -> Result<(), Failure> {
                 None => "`chatroom serve --help` lists all variables".to_owned(),
             },
         )),
-    }
-}
-
-/// Rejects different values in the two variables of a renamed option, since one would be ignored.
-fn check_agreement(alias: &Alias) -> Result<(), Failure> {
-    let current = alias.variable;
-    let former = alias.former_variable;
-    let value_of = |name| env::var_os(name).filter(|value| !value.is_empty());
-    match (value_of(current), value_of(former)) {
-        (Some(value), Some(former_value)) if value != former_value => Err(Failure::usage(
-            format!(
-                "{current}={} conflicts with {former}={}",
-                value.display(),
-                former_value.display()
-            ),
-            format!("{former} is the former name of {current}: set only one of them"),
-        )),
-        _ => Ok(()),
     }
 }
 

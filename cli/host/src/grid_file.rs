@@ -4,13 +4,13 @@
 //! `[[server]]` table for one. Values in the file replace the option's default, so the command line
 //! and the environment take precedence, and all three are validated by the same rules.
 
-use crate::aliases::current_name;
 use crate::command_line::without_environment;
 use crate::environment::closest;
 use crate::failure::Failure;
 use crate::options::ServeOptions;
 use crate::site::Route;
 use crate::source::{Source, scalar};
+use crate::stored_names::option_name;
 use crate::{input, reserved, tls};
 use chatroom_core::{MAX_NAME, MAX_SERVERS};
 use chatroom_driver::Remote;
@@ -293,7 +293,6 @@ impl GridFile {
     /// Returns whether the file sets `option` for server `id`.
     #[must_use]
     pub fn sets(&self, id: u32, option: &str) -> bool {
-        let option = current_name(option);
         self.options_for(id).any(|given| given.option == option)
     }
 
@@ -482,7 +481,7 @@ impl Source<'_> {
 
     /// Returns the command-line option with this name, if it can be set in a file.
     fn arg(&self, option: &str) -> Option<&Arg> {
-        let option = current_name(option);
+        let option = option_name(option);
         self.settable()
             .find_map(|(name, arg)| (name == option).then_some(arg))
     }
@@ -526,7 +525,7 @@ impl Source<'_> {
             if other_keys.contains(&option) {
                 continue;
             }
-            let name = current_name(option);
+            let name = option_name(option);
             if name != option && table.contains_key(name) {
                 let what =
                     format!("`{option}` is the former name of `{name}`: expected only one of them");

@@ -11,8 +11,6 @@
 // These macros panic if the stream is closed. Use `output` to print.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
-#[cfg_attr(not(unix), allow(dead_code, reason = "only a server is set up"))]
-mod aliases;
 pub mod commit_by;
 pub mod failure;
 pub mod input;
@@ -29,6 +27,8 @@ mod reserved;
 mod settings;
 mod shell;
 mod stderr;
+#[cfg_attr(not(unix), allow(dead_code, reason = "only a server is set up"))]
+mod stored_names;
 mod subcommand;
 pub mod switch;
 

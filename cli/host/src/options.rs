@@ -1,7 +1,6 @@
 //! The options that a server has with any protocol. The command line, the environment and the
 //! grid's file all use these definitions.
 
-use crate::aliases::ArgExt;
 use crate::failure::Failure;
 use crate::logging::{LogFormat, Verbosity};
 use crate::metrics::Ready;
@@ -99,10 +98,8 @@ pub struct ServeOptions {
     pub(crate) listen: Option<SocketAddr>,
     /// The address on which this server accepts clients.
     #[arg(
-        id = "masters",
-        long = "clients",
+        long,
         env = "CHATROOM_CLIENTS",
-        with_former_names(),
         value_name = "ADDRESS:PORT",
         help_heading = "Grid",
         value_parser = expecting::<SocketAddr>("an address with a port, such as 127.0.0.1:10000 or [::1]:10000")

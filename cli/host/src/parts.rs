@@ -23,6 +23,7 @@ pub use crate::{
     service::Service,
     source::{Source, scalar},
     state::default_state_directory,
+    stored_names::STORED_NAMES,
     subcommand::{hide_options, refuse_options, serve_command},
 };
 

@@ -1,7 +1,7 @@
 //! The limits and timeouts of a server, as options and in the header of a recording.
 
-use crate::aliases::{ArgExt, former_name};
 use crate::input::{duration, size};
+use crate::stored_names::stored_name;
 use chatroom_core::{Config, Limits, Times};
 use chatroom_machine::Duration;
 use clap::{Args, ValueEnum};
@@ -71,7 +71,7 @@ macro_rules! settings {
             $(
                 #[doc = $help]
                 #[arg(
-                    id = former_name($long), long = $long, env = $env, with_former_names(),
+                    id = $long, long = $long, env = $env,
                     value_name = "MAX", help_heading = "Limits",
                     default_value_t = Limits::default().$limit $(, value_parser = $parser)?
                 )]
@@ -145,7 +145,7 @@ macro_rules! settings {
             let mut text = format!("chatroom {VERSION}\n");
             let _ = write!(text, "id {id}\nservers {servers}\ngrid {grid}\nclients {clients}\nseed {seed}\n");
             let _ = write!(text, "incarnation {incarnation}\nobserve {observe}\n");
-            $(let _ = writeln!(text, "{} {}", former_name($long), limits.$limit);)*
+            $(let _ = writeln!(text, "{} {}", stored_name($long), limits.$limit);)*
             text.push_str(protocol);
             $(let _ = writeln!(text, "{} {}", $time_long, times.$time.as_micros());)*
             text
@@ -173,7 +173,7 @@ macro_rules! settings {
             set(text, "observe", &mut config.observe)?;
             // Recordings of format version 2 use this name for `max-unidentified`.
             set(text, "max-nameless", &mut config.limits.unidentified)?;
-            $(set(text, former_name($long), &mut config.limits.$limit)?;)*
+            $(set(text, stored_name($long), &mut config.limits.$limit)?;)*
             $(if let Some(time) = value(text, $time_long)? {
                 config.times.$time = Duration::from_micros(time);
             })*
@@ -186,7 +186,7 @@ macro_rules! settings {
             let known = [
                 "chatroom", "id", "servers", "grid", "clients", "seed", "incarnation", "observe",
                 "protocol", "max-log", "max-nameless", CLIENT_MEMORY,
-                $(former_name($long),)* $($time_long,)*
+                $(stored_name($long),)* $($time_long,)*
             ];
             let text = String::from_utf8_lossy(header);
             let names = text.lines().map(|line| line.split(' ').next().unwrap_or(line));
@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn header_keeps_the_former_names_of_options() {
+    fn header_has_the_stored_names_of_options() {
         let text = header(&Config::new(0, 1));
         assert!(text.contains("\nmax-text 65536\n"), "{text}");
         assert!(text.contains("\nmax-masters 16384\n"), "{text}");

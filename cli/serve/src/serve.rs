@@ -33,13 +33,6 @@ use std::sync::OnceLock;
 /// true, yes, on, t or y, and off by 0, false, no, off, f or n.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
-FORMER NAMES
-    These names from earlier releases still work, including as keys in the grid file:
-
-    --masters       is now --clients       [env: CHATROOM_MASTERS=]
-    --max-masters   is now --max-clients   [env: CHATROOM_MAX_MASTERS=]
-    --max-text      is now --max-message   [env: CHATROOM_MAX_TEXT=]
-
 EXAMPLE
     Server 1 of a grid of 3, on another address, with a log of its connections:
 

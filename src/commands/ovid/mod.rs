@@ -190,7 +190,7 @@ impl Ovid {
             id.to_string(),
             boxes.len().to_string(),
             port.to_string(),
-            format!("--masters={clients}"),
+            format!("--clients={clients}"),
             // The base port is unused, but must not collide with the client port.
             "--base-port=1".to_owned(),
             format!("--listen={}", at(self.own)),

@@ -19,7 +19,7 @@ fn counts(watch: &Watch, sender: usize) -> (usize, usize) {
 pub(crate) fn a_server_with_a_full_log_announces_gaps(kind: Kind) {
     const COUNT: usize = 3000;
     let mut grid = RecordedGrid::new(&all(kind, 3), long_timeouts());
-    grid.set_options(1, &format!("--max-log {LOG} --max-text {LOG}"));
+    grid.set_options(1, &format!("--max-log {LOG} --max-message {LOG}"));
     grid.start_all();
     grid.wait_connected();
     let watches = [0, 1, 2].map(|id| grid.watch(id));

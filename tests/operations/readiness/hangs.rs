@@ -82,7 +82,7 @@ impl Grid {
             let mut command = program(env::current_exe().unwrap(), &test);
             let arguments = format!(
                 "{release} {id} --grid grid.toml --protocol agents --state state \
-                 --listen {host}:3000 --masters {host}:10000 \
+                 --listen {host}:3000 --clients {host}:10000 \
                  --runtime {runtime} --metrics {host}:9100 {options}"
             );
             command

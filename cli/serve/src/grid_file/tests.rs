@@ -3,6 +3,7 @@
 use super::*;
 use crate::agent_tables::SETTINGS;
 use chatroom_core::MAX_SERVERS;
+use chatroom_host::parts::STORED_NAMES;
 use chatroom_tls::rustls::pki_types::DnsName;
 use clap::error::ErrorKind;
 use serde_json::{Value, json};
@@ -173,12 +174,10 @@ fn json_schema_has_every_key() {
     let options = source.settable();
     let options = options.map(|(name, arg)| (name.to_owned(), schema_of(arg)));
     let mut options: serde_json::Map<_, _> = options.collect();
-    for (name, arg) in source.settable() {
-        for alias in arg.get_all_aliases().unwrap_or_default() {
-            let mut schema = schema_of(arg);
-            schema["description"] = json!(format!("The former name of `{name}`"));
-            options.insert(alias.to_owned(), schema);
-        }
+    for (name, stored) in STORED_NAMES {
+        let mut schema = options[name].clone();
+        schema["description"] = json!(format!("The former name of `{name}`"));
+        options.insert(stored.to_owned(), schema);
     }
     let with = |own: Value| {
         let own = own.as_object().unwrap().clone();
@@ -244,7 +243,7 @@ fn json_schema_has_every_key() {
 }
 
 #[test]
-fn renamed_options_have_both_names_and_their_former_id() {
+fn only_a_file_may_have_the_former_name_of_an_option() {
     for (name, former, common, own) in [
         ("clients", "masters", "127.0.0.1:7", "127.0.0.1:8"),
         ("max-clients", "max-masters", "7", "8"),
@@ -254,18 +253,18 @@ fn renamed_options_have_both_names_and_their_former_id() {
         for (one, other) in [(name, former), (former, name)] {
             let text = format!("name = 'a'\n{one} = '{common}'\n{server}\n{other} = '{own}'");
             let file = GridFile::parse("grid.toml", &text).unwrap();
-            assert!(file.sets(0, one) && file.sets(0, other));
+            assert!(file.sets(0, name));
             let value = |options: &str| {
                 let line = format!("serve --grid grid.toml {options}");
                 let command = file.set_defaults(0, without_environment::<Serve>());
                 let matches = command.try_get_matches_from(line.split_whitespace());
                 let matches = matches.map_err(|error| error.kind())?;
-                Ok(matches.get_raw(former).unwrap().next().unwrap().to_owned())
+                Ok(matches.get_raw(name).unwrap().next().unwrap().to_owned())
             };
             assert_eq!(value(""), Ok(own.into()));
-            assert_eq!(value(&format!("--{one} {common}")), Ok(common.into()));
-            let both = format!("--{one} {common} --{other} {own}");
-            assert_eq!(value(&both), Err(ErrorKind::ArgumentConflict));
+            assert_eq!(value(&format!("--{name} {common}")), Ok(common.into()));
+            let refused = value(&format!("--{former} {common}"));
+            assert_eq!(refused, Err(ErrorKind::UnknownArgument));
         }
         let both = format!("name = 'a'\n{name} = '{own}'\n{former} = '{own}'\n{server}");
         let expected = format!("grid.toml:3: `{former}` is the former name of `{name}`");
