@@ -88,8 +88,7 @@ STEPS = [
     # The programs that the further steps share.
     Step("build", RELEASE, MAIN, "./build --chat; ./build"),
     Step("suites-build", RELEASE, BUILDS, "cargo test --workspace --locked --quiet --no-run"),
-    Step("earlier-releases", RELEASE, BUILDS, ".ci/last-release"),
-    Step("released-build", RELEASE, BUILDS, ".ci/released build"),
+    Step("last-release", RELEASE, BUILDS, ".ci/last-release"),
     Step("images", RELEASE, BUILDS, ".ci/images", needs="python-tools", packages="buildah debootstrap"),
     Step("sweeps", RELEASE, SWEEPS, ".ci/sweeps", needs="build"),
     # A change to a protocol or the generator redraws all runs, so the limits leave room for chance.
@@ -128,14 +127,13 @@ STEPS = [
 
     # All tests in Rust, with new cases, the slow ones and mixed versions.
     Step("all-tests", RELEASE, MAIN, f"REQUIRE_RELEASES=1 {PROGRAM} python3 tests/run.py --all --rust",
-         needs="build python suites-build earlier-releases", packages=f"{TEST_TOOLS} prometheus"),
+         needs="build python suites-build last-release", packages=f"{TEST_TOOLS} prometheus"),
     # All tests in Python, on a program with debug assertions. `pythons` runs those that need no program.
     Step("pytest", RELEASE, MAIN,
          "pytest --collect-only -qq; REQUIRE_RELEASES=1 CHATROOM_TEST_BINARY=$PWD/target/debug/chatroom "
          "pytest --ignore-glob='*/test_entity_*.py'",
-         needs="build python suites-build earlier-releases", packages=TEST_TOOLS),
-    Step("released", RELEASE, MAIN, ".ci/released", needs="build python released-build", packages="iproute2 curl"),
-    Step("long", RELEASE, MAIN, ".ci/long", needs="build earlier-releases", packages="iproute2"),
+         needs="build python suites-build last-release", packages=TEST_TOOLS),
+    Step("long", RELEASE, MAIN, ".ci/long", needs="build", packages="iproute2"),
     Step("export", RELEASE, MAIN, f"{PROGRAM} python3 tests/entities/large_export.py 1000000",
          needs="build", packages="time"),
     Step("import", RELEASE, MAIN, f"{PROGRAM} python3 tests/entities/large_import.py 100000",
@@ -149,7 +147,6 @@ STEPS = [
     # Its unit tests run without the feature.
     Step("strategies", RELEASE, BUILDS,
          f"{BESIDE} cargo test -p chatroom-sim --features proptest --locked --doc strategy"),
-    Step("semver", RELEASE, BUILDS, f".ci/tool cargo-semver-checks@0.51.0; {BESIDE} .ci/semver"),
     Step("outside", RELEASE, BUILDS, ".ci/outside"),
     # The transcripts use other builds in place of these, in which all packages share their features.
     Step("as-written", RELEASE, BUILDS,
@@ -195,5 +192,5 @@ STEPS = [
          "tests/lab/marking.py saved --graders 4; tests/lab/marking.py proxied --seeds 2 --graders 5",
          needs="build", packages="iproute2"),
     Step("differential", RELEASE, ALONE, "tests/lab/differential.py", needs="build", packages="iproute2"),
-    Step("strict", RELEASE, ALONE, ".ci/strict", needs="build suites-build earlier-releases", packages=TEST_TOOLS),
+    Step("strict", RELEASE, ALONE, ".ci/strict", needs="build suites-build last-release", packages=TEST_TOOLS),
 ]

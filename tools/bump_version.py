@@ -1,20 +1,17 @@
 #!/usr/bin/env python3
 """Begins the next version, after the current one has been released.
 
-Updates Cargo.toml, the lock files and the image tags, lists the current version among those whose recordings
-replay, and begins a section in the changelog and in the upgrade guide.
+Updates Cargo.toml, the lock files and the image tags, and begins a section in the changelog.
 """
 
 from __future__ import annotations
 
 import argparse
 import re
-import subprocess
 import sys
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[1]
-RELEASES = ROOT / "cli/host/src/reserved.rs"
 
 
 def parse(version: str) -> tuple[int, ...]:
@@ -30,10 +27,10 @@ def find(path: Path, pattern: str) -> re.Match[str]:
     return found
 
 
-def replaced(path: Path, pattern: str, replacement: str, count: int = 0) -> dict[Path, str]:
+def replaced(path: Path, pattern: str, replacement: str) -> dict[Path, str]:
     """Returns the new text of a file, in which `pattern` must occur."""
     found = find(path, pattern)
-    return {path: found.re.sub(replacement, found.string, count)}
+    return {path: found.re.sub(replacement, found.string)}
 
 
 def changes(old: str, new: str) -> dict[Path, str]:
@@ -49,13 +46,7 @@ def changes(old: str, new: str) -> dict[Path, str]:
         if path.is_file() and re.search(image.encode(), path.read_bytes()):
             texts |= replaced(path, image, renumber)
 
-    latest = find(ROOT / "protocols/agents/src/format.rs", r"const LATEST: Self = Self::V(\d+);")[1]
-    texts |= replaced(RELEASES, r"(const RELEASES: [^;]*\)),?\s*\];", rf'\1, ("{old}", {latest})];')
-    texts[RELEASES] = subprocess.check_output(["rustfmt", "--edition=2024"], input=texts[RELEASES], encoding="utf-8")
-
-    texts |= replaced(ROOT / "CHANGELOG.md", rf"^## {number}", rf"## {new}\n\n\g<0>")
-    section = rf"## From {old}\n\nNo further steps are needed.\n\n\g<0>"
-    return texts | replaced(ROOT / "docs/operating/upgrading.md", "^## From ", section, count=1)
+    return texts | replaced(ROOT / "CHANGELOG.md", rf"^## {number}", rf"## {new}\n\n\g<0>")
 
 
 def main() -> None:
@@ -70,7 +61,7 @@ def main() -> None:
         for path, text in sorted(changes(old, new).items()):
             path.write_text(text, encoding="utf-8")
             print("updated", path.relative_to(ROOT))
-    except (OSError, subprocess.CalledProcessError) as error:
+    except OSError as error:
         sys.exit(f"error: {error}")
 
 

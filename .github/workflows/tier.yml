@@ -22,7 +22,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with:
-          # The compatibility checks unpack earlier releases.
+          # The compatibility checks unpack the last release.
           fetch-depth: 0
           persist-credentials: false
       - uses: actions/setup-node@v5

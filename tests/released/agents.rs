@@ -1,14 +1,13 @@
 //! A grid of agents is upgraded one server at a time, under load.
 
 use crate::server::{
-    BINARY, GridFile, Release, Server, Signal, host, link_port, master_port, program, releases,
+    BINARY, GridFile, Server, Signal, host, last_release, link_port, master_port, program,
     repeat_if_stalled, until, wait_for,
 };
 use crate::{ask, master, metrics_port, wait_until_ready};
 use std::net::Ipv4Addr;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::Path;
-use std::process::Command;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, sleep};
@@ -21,12 +20,6 @@ sharded = { type = "kv", voters = 3, shards = 4, without = ["scan"] }
 chain = { type = "kv", voters = 3, by = "chain" }
 locks = { type = "locks", voters = 3, shards = 2 }
 "#;
-
-/// The exit status of a server that can't run with its files.
-const REFUSED: i32 = 5;
-
-/// The releases whose agents have the current format, so that a grid can go back to them.
-const SAME_FORMAT: &[&str] = &["fa29899f", "0cb6e15a", "a2e47038"];
 
 /// A client that creates one key or lock after another. A request that was applied twice would
 /// fail, because its key or lock would already exist.
@@ -91,8 +84,7 @@ impl Writer {
     }
 }
 
-/// Every other key has an escape: 502d186 chose a key's shard by its spelling, so the upgrade moves
-/// these.
+/// Every other key has an escape, since both releases must choose the same shard for those too.
 fn key(number: usize) -> String {
     format!("{}{number}", ["k", "caf%C3%A9"][number % 2])
 }
@@ -124,7 +116,7 @@ impl Grid {
         Self { host, file }
     }
 
-    fn command(&self, id: usize, binary: &Path) -> Command {
+    fn start(&self, id: usize, binary: &Path) -> Server {
         let runtime = if id == 1 { "smol" } else { "std" };
         let options = format!(
             "--runtime {runtime} --metrics {}:{}",
@@ -133,16 +125,11 @@ impl Grid {
         );
         let mut command = program(binary, &self.file.serve(id, &options));
         command.arg("--state").arg(self.file.path("state"));
-        command
-    }
-
-    fn start(&self, id: usize, binary: &Path) -> Server {
-        Server::spawn(self.command(id, binary), self.host, master_port(id))
+        Server::spawn(command, self.host, master_port(id))
     }
 }
 
-fn upgrade(release: &Release) {
-    let old = release.binary.as_path();
+fn upgrade(old: &Path) {
     let grid = Grid::new();
     let new = Path::new(BINARY);
     let mut servers = [0, 1, 2].map(|id| grid.start(id, old));
@@ -152,7 +139,6 @@ fn upgrade(release: &Release) {
         acknowledged: Mutex::default(),
     });
     let replace_all = || {
-        // Until the last server is upgraded, any other can go back.
         for (id, binary) in [(0, new), (1, new), (0, old), (0, new), (2, new)] {
             wait_for_writes(&writers);
             assert_eq!(servers[id].end(Signal::TERM), Some(0), "server {id}");
@@ -174,18 +160,11 @@ fn upgrade(release: &Release) {
     writers.iter().for_each(|writer| writer.check(&servers));
 
     drop(servers);
-    if SAME_FORMAT.contains(&release.commit) {
-        let mut servers = [0, 1, 2].map(|id| grid.start(id, old));
-        wait_until_ready("after the downgrade", &mut servers);
-        writers.iter().for_each(|writer| writer.check(&servers));
-    } else {
-        // The old program would misread the new format. Its attempt must leave the files usable.
-        for id in 0..3 {
-            let command = grid.command(id, old);
-            let (mut server, log) = Server::logged(command, grid.host, master_port(id));
-            assert_eq!(server.status(), Some(REFUSED), "server {id}: {log:?}");
-        }
-    }
+    let mut servers = [0, 1, 2].map(|id| grid.start(id, old));
+    wait_until_ready("after the downgrade", &mut servers);
+    writers.iter().for_each(|writer| writer.check(&servers));
+
+    drop(servers);
     let mut servers = [0, 1, 2].map(|id| grid.start(id, new));
     wait_until_ready("after the upgrade", &mut servers);
     writers.iter().for_each(|writer| writer.check(&servers));
@@ -200,11 +179,6 @@ fn upgrade(release: &Release) {
 
 #[test]
 fn upgrading_agents_loses_nothing() {
-    // The first release has no agents.
-    for release in releases()
-        .iter()
-        .filter(|release| release.commit != "01babe3")
-    {
-        repeat_if_stalled(|| upgrade(release));
-    }
+    let Some(old) = last_release() else { return };
+    repeat_if_stalled(|| upgrade(old));
 }

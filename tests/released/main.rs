@@ -1,5 +1,5 @@
-//! Compatibility with earlier releases: their files open without loss, and a rolling upgrade or
-//! downgrade loses no data.
+//! The files of every release open without loss, and a rolling upgrade from the last release, or a
+//! downgrade to it, loses no data.
 #![cfg(unix)]
 
 mod agents;
@@ -10,7 +10,7 @@ mod server;
 mod steps;
 
 use server::{
-    BINARY, Master, Server, Signal, folder, host, http, master_port, program, releases,
+    BINARY, Master, Server, Signal, folder, host, http, last_release, master_port, program,
     repeat_if_stalled, serve, until, wait_for, within,
 };
 use std::net::{Ipv4Addr, TcpStream};
@@ -240,7 +240,7 @@ fn master(host: Ipv4Addr, port: u16) -> Option<Master> {
     Master::new(socket, Duration::from_secs(3)).ok()
 }
 
-/// Starts three servers of an earlier release, replaces each by one of this build, and then each by
+/// Starts three servers of the last release, replaces each by one of this build, and then each by
 /// one of that release again.
 fn replace_each(load: Load, options: &str, old: &Path) {
     let host = host();
@@ -312,13 +312,11 @@ fn replacing_one_server_after_the_other_loses_nothing() {
         (Load::Commit, "--protocol commit --commit 3pc"),
         (Load::Commit, "--protocol commit --commit paxos"),
     ];
-    for release in releases() {
-        eprintln!("from {}", release.commit);
-        thread::scope(|scope| {
-            for (load, options) in loads {
-                let replace = move || replace_each(load, options, &release.binary);
-                scope.spawn(move || repeat_if_stalled(replace));
-            }
-        });
-    }
+    let Some(old) = last_release() else { return };
+    thread::scope(|scope| {
+        for (load, options) in loads {
+            let replace = move || replace_each(load, options, old);
+            scope.spawn(move || repeat_if_stalled(replace));
+        }
+    });
 }

@@ -2,12 +2,13 @@
 
 use crate::ask;
 use crate::server::{
-    Folder, Server, chatroom, files, folder, host, repeat_if_stalled, skipped, text, wait_for,
+    BINARY, Folder, Server, chatroom, files, folder, host, repeat_if_stalled, skipped, text,
+    wait_for,
 };
 use serde_json::Value;
 use std::fs;
 use std::net::Ipv4Addr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Where samples keep large files.
@@ -59,6 +60,15 @@ impl Sample {
 
     pub(crate) fn list(&self, key: &str) -> &[Value] {
         self.expected[key].as_array().map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns the program that opens the sample. A user's agents need the one that defines them.
+    pub(crate) fn program(&self) -> PathBuf {
+        if self.expected["own"] == true {
+            Path::new(BINARY).with_file_name("examples").join("depot")
+        } else {
+            BINARY.into()
+        }
     }
 
     fn serve(&self, arguments: &[String], port: u16) -> Server {
@@ -141,7 +151,7 @@ pub(crate) fn number(value: &Value) -> u16 {
 pub(crate) fn check_each(commit: &str, check: impl Fn(&Sample)) -> usize {
     let all = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released");
     let mut folders = files(&all.join(commit));
-    folders.retain(|path| path.is_dir() && !path.ends_with("programs"));
+    folders.retain(|path| path.is_dir());
     let has_xz = Command::new("xz").arg("--version").output().is_ok();
     // One at a time, since the releases' tests already run side by side, and more servers would
     // starve each other.

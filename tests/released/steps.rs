@@ -15,7 +15,8 @@
 //! | `edit FILE OLD NEW` | nothing: it replaces a text in a file |
 //! | `run ARGUMENTS STATUS PART…` | the command exits with this status, and prints these parts |
 //! | `lacks ARGUMENTS PART` | the command succeeds, and does not print this |
-//! | `script ARGUMENTS FILE STATUS PART…` | the same for a command that reads this file |
+//! | `lines ARGUMENTS PART COUNT` | the command succeeds, and this many of its lines have the part |
+//! | `script ARGUMENTS FILE STATUS PART…` | like `run`, for a command that reads this file |
 //! | `adopt SUBMISSION CASES VERDICTS SETTINGS` | nothing: it moves saved verdicts to this copy of the submission |
 //! | `rows FILE ROWS` | the CSV file has these rows, which may have more columns |
 //! | `table GRID VERSION` | all servers reach this version of the agents' table |
@@ -27,8 +28,8 @@
 
 use crate::samples::{Sample, check_each, number, word};
 use crate::server::{
-    Lines, Master, Process, Server, Signal, TIMEOUT, chatroom, command, master_port, run_with,
-    skipped, text, wait_for,
+    Lines, Master, Process, Server, Signal, TIMEOUT, chatroom, command, master_port, program,
+    run_with, skipped, text, wait_for,
 };
 use crate::{metrics_port, reply, wait_until_ready};
 use chatroom_kit::{connect, retry};
@@ -70,7 +71,9 @@ fn has_pydantic() -> bool {
 
 impl Sample {
     pub(crate) fn command(&self, arguments: &str) -> Command {
-        let mut command = chatroom(&arguments.replace("127.0.0.1", &self.host.to_string()));
+        let arguments = arguments.replace("127.0.0.1", &self.host.to_string());
+        let mut command = program(self.program(), &arguments);
+        command.env_clear();
         command.current_dir(&*self.folder);
         // For Python, and the package that the program unpacks for it. The samples share that copy,
         // so that it is compiled only once.
@@ -195,6 +198,13 @@ impl Sample {
                     check_output(&mut self.command(&word(&step[1])), &[0.into()], context);
                 assert!(!printed.contains(&word(&step[2])), "{context}: {printed}");
             }
+            "lines" => {
+                let printed =
+                    check_output(&mut self.command(&word(&step[1])), &[0.into()], context);
+                let part = word(&step[2]);
+                let count = printed.lines().filter(|line| line.contains(&part)).count();
+                assert_eq!(step[3], count, "{context}: {printed}");
+            }
             "counts" => {
                 let mut command = self.command(&word(&step[1]));
                 let printed = check_output(&mut command, &fields[2..3], context);
@@ -292,7 +302,7 @@ fn stored_files_of_502d186_open_whole() {
         wait_until_ready(&sample.name, &mut servers);
         sample.check_steps(servers);
     });
-    assert_eq!(count, 19);
+    assert_eq!(count, 21);
 }
 
 fn check_with_processes(sample: &Sample) {
@@ -336,4 +346,16 @@ fn stored_files_of_0cb6e15a_open_whole() {
 #[test]
 fn stored_files_of_a2e47038_open_whole() {
     assert_eq!(check_each("a2e47038", check_with_processes), 5);
+}
+
+#[test]
+fn stored_files_of_79e4ee0d_open_whole() {
+    let count = check_each("79e4ee0d", |sample| {
+        if sample.folder.join("apiary.py").exists() && !has_pydantic() {
+            let name = &sample.name;
+            return skipped(&format!("the sample {name}: python3 lacks pydantic"));
+        }
+        check_with_processes(sample);
+    });
+    assert_eq!(count, 7);
 }

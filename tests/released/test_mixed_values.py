@@ -31,21 +31,10 @@ def turns(*paths):
 
 
 class MixedValues(unittest.TestCase):
-    def release(self, commit):
-        folder = tempfile.TemporaryDirectory()
-        self.addCleanup(folder.cleanup)
-        return package(commit, Path(folder.name))
-
-    def test_the_last_releases_and_ours_read_what_the_other_writes(self):
-        for last in map(self.release, ("fa29899f", "0cb6e15a", "a2e47038")):
+    def test_the_last_release_and_ours_read_what_the_other_writes(self):
+        with tempfile.TemporaryDirectory() as folder:
+            last = package(Path(folder))
             for paths in [(OURS, last, OURS), (last, OURS, last)]:
                 values = turns(*paths)
                 self.assertGreater(len(values), int(SEEDS) // 2)
                 self.assertEqual({seed: texts for seed, texts in values.items() if len(set(texts)) > 1}, {})
-
-    def test_a_value_of_0_1_2_is_the_same_to_its_workers_after_ours_have_stored_it_again(self):
-        older = self.release("da9498a")
-        alone = turns(older, older)
-        for seed, texts in turns(older, OURS, older).items():
-            if alone[seed] == [texts[0]] * 2:
-                self.assertEqual(texts, [texts[0]] * 3, seed)

@@ -1,4 +1,4 @@
-"""Entities are upgraded from each release that has them, one server or supervisor at a time, under load."""
+"""Entities are upgraded from the last release, one server or supervisor at a time, under load."""
 
 import threading
 import unittest
@@ -8,9 +8,6 @@ from tests.support import program, until
 from tests.support.releases import TIMEOUT, Grid, released_program
 
 import chatroom
-
-# The exit status of a server that can't run with its files.
-REFUSED = 5
 
 
 class Customer:
@@ -46,11 +43,9 @@ class Customer:
         test.assertEqual(self.client.get("Payee", self.key).read(), numbers)
 
 
-class TestFrom2b7bf95(unittest.TestCase):
-    commit = "2b7bf95"
-
+class TestUpgrade(unittest.TestCase):
     def setUp(self):
-        self.old = released_program(self.commit)
+        self.old = released_program()
         self.grid = Grid(self, 3)
 
     def start(self, binaries):
@@ -94,26 +89,20 @@ class TestFrom2b7bf95(unittest.TestCase):
         self.replace_under_load(customers, [
             # New supervisors serve old servers.
             (supervisor, 0, new), (supervisor, 1, new), (supervisor, 2, new),
-            # Until the last server is upgraded, any other can go back.
+            # A server can go back.
             (server, 0, new), (server, 1, new), (supervisor, 0, old), (server, 0, old), (server, 0, new),
-            # Old supervisors serve new servers, also in the new format.
+            # Old supervisors serve new servers.
             (supervisor, 1, old), (supervisor, 2, old), (server, 2, new),
             (supervisor, 0, new), (supervisor, 1, new), (supervisor, 2, new),
         ])
         closed.unlink()
 
+        # The format is the same, so the old program must read what the new one has stored.
         self.grid.kill(0, 1, 2)
-        self.go_back()
+        for number in range(3):
+            server(number, old)
         for customer in customers:
             customer.check(self)
-
-    def go_back(self):
-        """The old program would misread what is stored now. Its attempt must leave the files usable."""
-        for number in range(3):
-            self.grid.serve(number, self.old)
-            self.assertEqual(self.grid.processes[number].wait(TIMEOUT), REFUSED)
-            self.grid.kill(number)
-            self.grid.serve(number, program())
 
     def test_a_new_grid_of_both_releases_has_entities(self):
         self.start([program(), program(), self.old])
@@ -121,28 +110,3 @@ class TestFrom2b7bf95(unittest.TestCase):
         self.replace_under_load(customers, [])
         for customer in customers:
             customer.check(self)
-
-
-class TestFromB91f4b6(TestFrom2b7bf95):
-    commit = "b91f4b6"
-
-
-class TestFromDa9498a(TestFrom2b7bf95):
-    commit = "da9498a"
-
-
-class TestFromFa29899f(TestFrom2b7bf95):
-    commit = "fa29899f"
-
-    def go_back(self):
-        """This release has the current format, so it must read what the new program has stored."""
-        for number in range(3):
-            self.grid.serve(number, self.old)
-
-
-class TestFrom0cb6e15a(TestFromFa29899f):
-    commit = "0cb6e15a"
-
-
-class TestFromA2e47038(TestFromFa29899f):
-    commit = "a2e47038"

@@ -29,7 +29,7 @@ SMOKE = {
     "lab/smol": [f"--case={case}" for case in LAB_CASES],
     "lab/std": [f"--case={case}" for case in LAB_CASES],
     "released": ["stored_files_of_01babe3", "stored_files_of_fa29899f", "stored_files_of_0cb6e15a",
-                 "stored_files_of_a2e47038"],
+                 "stored_files_of_a2e47038", "stored_files_of_79e4ee0d"],
     "runner/ci": [],
     "runner/import_cycles": [],
     "runner/layers": [],
@@ -49,6 +49,7 @@ CORE = ["machine", "core", "protocols/chat", "driver", "driver/storage", "runtim
 RUN_EXAMPLES = {
     **dict.fromkeys(["commands/embedding", "commands/examples", "commands/raft", "commands/what_if"], "chatroom"),
     **dict.fromkeys(["entities/benchmark", "entities/rust", "entities/verdicts"], "chatroom-entity"),
+    "released": "chatroom-serve",
     "store/conformance": "chatroom-client",
 }
 # The suites in Python that never run the program.

@@ -10,10 +10,8 @@ import unittest
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-RELEASES = "cli/host/src/reserved.rs"
 
 
-@unittest.skipUnless(shutil.which("rustfmt"), "needs rustfmt")
 class BumpVersion(unittest.TestCase):
     def setUp(self):
         folder = tempfile.TemporaryDirectory()
@@ -54,9 +52,7 @@ class BumpVersion(unittest.TestCase):
                     if self.copy / "docs" in path.parents and f":{self.old}".encode() in content]
         self.assertEqual(old_tags, [])
         self.assertIn("image: chatroom:90.10.0\n", self.read("docs/deploy/kubernetes/chatroom.yaml"))
-        self.assertRegex(self.read(RELEASES), rf'\("{self.old}", (\d+)\),\s+\("90.9.0", \1\),\s+\];')
         self.assertEqual(re.findall(r"\n## (.+)", self.read("CHANGELOG.md"))[:3], ["90.10.0", "90.9.0", self.old])
-        self.assertEqual(re.findall("## From (.+)", self.read("docs/operating/upgrading.md"))[:2], ["90.9.0", self.old])
 
     def test_an_error_changes_nothing(self):
         (self.copy / "CHANGELOG.md").write_text("# Changelog\n")

@@ -72,40 +72,32 @@ pub fn http(host: Ipv4Addr, port: u16, request: &str) -> Option<String> {
     io::read_to_string(socket).ok()
 }
 
-/// An earlier release.
-#[derive(Debug, PartialEq, Eq)]
-pub struct Release {
-    pub commit: &'static str,
-    pub binary: PathBuf,
-}
-
-/// Returns the releases that `.ci/last-release` has built, oldest first.
-/// `CHATROOM_TEST_LAST_RELEASE` may name the binary of the last one. A missing release is skipped
-/// with a notice.
+/// Returns the program of the last release, which `.ci/last-release` builds or
+/// `CHATROOM_TEST_LAST_RELEASE` names. If it is missing, says that the test is skipped.
 ///
 /// # Panics
-/// If one is missing and `REQUIRE_RELEASES` is set, as in `.ci/release`.
-pub fn releases() -> &'static [Release] {
-    static FOUND: OnceLock<Vec<Release>> = OnceLock::new();
-    let commits = include_str!("../../.ci/releases");
-    let built = Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("releases");
-    let find = |commit| {
-        let is_last = commits.lines().next_back() == Some(commit);
-        let given = env::var_os("CHATROOM_TEST_LAST_RELEASE").filter(|_| is_last);
+/// If it is missing and `REQUIRE_RELEASES` is set, as in `.ci/release`.
+pub fn last_release() -> Option<&'static Path> {
+    static FOUND: OnceLock<Option<PathBuf>> = OnceLock::new();
+    let find = || {
+        if let Some(given) = env::var_os("CHATROOM_TEST_LAST_RELEASE") {
+            return Some(given.into());
+        }
+        let commit = include_str!("../../.ci/releases").trim();
+        let built = Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("releases");
         let binary = built.join(commit).join("chatroom");
-        if given.is_none() && !binary.exists() {
+        if !binary.exists() {
             let why = format!(
-                "grids with release {commit} need {}: .ci/last-release builds it",
+                "grids with the last release need {}: .ci/last-release builds it",
                 binary.display()
             );
             assert!(env::var_os("REQUIRE_RELEASES").is_none(), "{why}");
             skipped(&why);
             return None;
         }
-        let binary = given.map_or(binary, PathBuf::from);
-        Some(Release { commit, binary })
+        Some(binary)
     };
-    FOUND.get_or_init(|| commits.lines().filter_map(find).collect())
+    FOUND.get_or_init(find).as_deref()
 }
 
 /// Set for a test that runs in namespaces of its own.

@@ -1,4 +1,4 @@
-"""Finds earlier releases, and runs ledger.py on a grid whose processes may be of any release."""
+"""Finds the last release, and runs ledger.py on a grid whose processes may be of that release or of this one."""
 
 import os
 import subprocess
@@ -6,29 +6,35 @@ import unittest
 
 from tests.support import ENVIRONMENT, ROOT, Servers, until
 
+COMMIT = (ROOT / ".ci/releases").read_text().strip()
 LEDGER = ROOT / "tests/released/ledger.py"
 # The time limit for what must happen, on a busy machine too, in seconds.
 TIMEOUT = 90
 
 
 def require(is_there, what):
-    """Skips the test if something of an earlier release is missing, except in .ci/release."""
+    """Skips the test if something of the last release is missing, except in .ci/release."""
     assert is_there or "REQUIRE_RELEASES" not in os.environ, what
     if not is_there:
         raise unittest.SkipTest(what)
 
 
-def released_program(commit):
-    path = ROOT / "target/releases" / commit / "chatroom"
-    require(path.exists(), f"release {commit} is missing: .ci/last-release builds it")
+def released_program():
+    path = ROOT / "target/releases" / COMMIT / "chatroom"
+    require(path.exists(), f"release {COMMIT} is missing: .ci/last-release builds it")
     return path
 
 
-def package(commit, folder):
-    """Unpacks a release's Python package into `folder`, and returns the value for PYTHONPATH."""
-    unpacked = subprocess.run([ROOT / ".ci/unpack", commit, folder, "cli/python/chatroom"], check=False)
-    require(unpacked.returncode == 0, f"this clone lacks {commit}")
-    return str(folder / "cli/python")
+def unpack(folder, path):
+    """Replaces `folder` with one that has a path of the last release, and returns that path."""
+    unpacked = subprocess.run([ROOT / ".ci/unpack", COMMIT, folder, path], check=False)
+    require(unpacked.returncode == 0, f"this clone lacks {COMMIT}")
+    return folder / path
+
+
+def package(folder):
+    """Unpacks the last release's Python package into `folder`, and returns the value for PYTHONPATH."""
+    return str(unpack(folder, "cli/python/chatroom").parent)
 
 
 class Grid(Servers):

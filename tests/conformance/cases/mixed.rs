@@ -1,9 +1,9 @@
-//! Grids (clusters) of different servers: both runtimes, earlier releases, and a server that shares
+//! Grids (clusters) of different servers: both runtimes, the last release, and a server that shares
 //! no code with ours.
 
 use crate::grid::pump::{Pump, is_ascending, numbers, text};
 use crate::grid::server::Signal;
-use crate::grid::server::releases;
+use crate::grid::server::last_release;
 use crate::grid::{Kind, RecordedGrid, all, long_timeouts, until};
 
 pub(crate) fn both_runtimes_interoperate(kind: Kind) {
@@ -42,8 +42,8 @@ fn wait_for_traffic(grid: &RecordedGrid, ids: &[usize], count: usize) {
 }
 
 pub(crate) fn no_message_is_lost_between_this_and_the_last_release(kind: Kind) {
-    for release in releases() {
-        check_mixes(kind, Kind::Earlier(release));
+    if let Some(program) = last_release() {
+        check_mixes(kind, Kind::Earlier(program));
     }
 }
 
@@ -61,10 +61,10 @@ fn check_mixes(kind: Kind, earlier: Kind) {
 }
 
 /// Each server in turn shuts down and restarts as this build, while the other two exchange
-/// messages, and then each as the earlier release again.
+/// messages, and then each as the last release again.
 pub(crate) fn a_rolling_upgrade_loses_no_message(kind: Kind) {
-    for release in releases() {
-        check_upgrade(kind, Kind::Earlier(release));
+    if let Some(program) = last_release() {
+        check_upgrade(kind, Kind::Earlier(program));
     }
 }
 

@@ -13,12 +13,13 @@ use server::{
     BINARY, Folder, Master, Process, Signal, TIMEOUT, command, files, folder, host, resident,
     until_within,
 };
-pub(crate) use server::{Release, link_port, master_port, strict, within};
+pub(crate) use server::{link_port, master_port, strict, within};
 use std::collections::BTreeMap;
 use std::env;
 use std::ffi::OsString;
 use std::net::Ipv4Addr;
 use std::os::unix::process::CommandExt;
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::{panicking, sleep};
@@ -64,8 +65,8 @@ pub(crate) enum Kind {
     Std,
     /// Ours, with one thread for all connections.
     Smol,
-    /// Ours, as of an earlier release.
-    Earlier(&'static Release),
+    /// Ours, as of the last release.
+    Earlier(&'static Path),
     /// The server in `tests/foreign`, which shares no code with ours.
     Foreign,
     /// The same, but it broadcasts before its first ping.
@@ -195,7 +196,7 @@ impl RecordedGrid {
                 shell.args(["-c", &script]).arg(binary);
                 shell
             }
-            (Kind::Earlier(release), _) => command(&release.binary),
+            (Kind::Earlier(program), _) => command(program),
             (Kind::Foreign | Kind::MsgFirst, _) => {
                 let mut python = command("python3");
                 python.arg(concat!(
@@ -221,7 +222,7 @@ impl RecordedGrid {
                 for (name, value) in options {
                     command.args([name, value]);
                 }
-                // Recordings of earlier releases cannot be replayed.
+                // Another release's recording need not replay to the same outputs.
                 if !matches!(slot.kind, Kind::Earlier(_)) {
                     command.arg("--record").arg(&*self.folder);
                 }

@@ -1,8 +1,8 @@
 //! The history that `watch COUNT` replays in the totally ordered chat after snapshots, also in
-//! grids with earlier releases.
+//! grids with the last release.
 
 use super::durable;
-use crate::server::{Server, Signal, master_port, program, releases, serve, until};
+use crate::server::{Server, Signal, last_release, master_port, program, serve, until};
 
 fn wait_for_texts(server: &Server, texts: &[String]) {
     let log = format!("messages {}", texts.join(","));
@@ -45,19 +45,16 @@ fn past_texts_survive_restarts_and_transfers_of_snapshots() {
     (0..3).for_each(|id| group.start(id));
     (0..3).for_each(|id| check_past(&group[id], &texts));
 
-    // An earlier release reads these files, and takes a snapshot from this one. The files come first,
+    // The last release reads these files, and takes a snapshot from this one. The files come first,
     // because they count as an older copy once the server has run on another disk.
+    let Some(binary) = last_release() else { return };
     group.kill(1);
-    for is_empty in [false, true] {
-        for release in releases().iter().rev() {
-            let state = group
-                .folder
-                .join(if is_empty { release.commit } else { "" });
-            let options = format!("--order total --state {}", state.display());
-            let command = program(&release.binary, &serve(group.host, 1, 3, &options));
-            let mut old = Server::spawn(command, group.host, master_port(1));
-            wait_for_texts(&old, &texts);
-            old.end(Signal::KILL);
-        }
+    for folder in ["", "empty"] {
+        let state = group.folder.join(folder);
+        let options = format!("--order total --state {}", state.display());
+        let command = program(binary, &serve(group.host, 1, 3, &options));
+        let mut old = Server::spawn(command, group.host, master_port(1));
+        wait_for_texts(&old, &texts);
+        old.end(Signal::KILL);
     }
 }
