@@ -6,13 +6,13 @@ Runs under Python 2.7 and under Python 3 from 3.8, with the standard library onl
 import os
 import sys
 
-# Only the package is imported from the path. Its modules must not hide those of a program that imports this file.
+# Only the package is imported from the path. Its modules must not hide those of the standard library.
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.realpath(__file__)), "lab"))
 import chatroom_lab  # noqa: F401
 
 sys.path.pop(0)
 
-from chatroom_lab import entry_points, installed
+from chatroom_lab import installed
 from chatroom_lab.master_main import main
 from chatroom_lab.master_signals import as_init
 
@@ -20,8 +20,3 @@ if __name__ == "__main__":
     as_init()
     with installed.RewordedExit():
         sys.exit(main(sys.argv[1:]))
-else:
-    entry_points.export(globals(), [
-        "master_constants", "master_errors", "master_waits", "master_signals", "master_commands", "master_connection",
-        "master_servers", "master_base", "master_options", "master_main",
-    ])

@@ -159,9 +159,6 @@ def arguments(argv):
                               " given several times")
     marking.add_argument("--browser", action="store_true",
                          help="show one submission's run of FILE on the page of `chatroom up`, instead of marking it")
-    # Released abbreviations, which --faults and --hide would make ambiguous.
-    parser.add_argument("--f", "--fa", dest="fail_fast", action="store_true", help=argparse.SUPPRESS)
-    parser.add_argument("--h", action="help", help=argparse.SUPPRESS)
     options = parser.parse_args(argv)
     options.namespaces = True
     if options.seeds and options.lab not in checks.LABS:

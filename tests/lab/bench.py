@@ -12,7 +12,8 @@ ROOT = os.path.dirname(os.path.dirname(LAB))
 if ROOT not in sys.path:
     sys.path.insert(0, ROOT)
 
-import grading  # noqa: E402
+import master  # noqa: E402, F401 (it loads the package chatroom_lab)
+from chatroom_lab import grader_addresses  # noqa: E402
 
 # A shell without job control starts background jobs with SIGINT ignored. Processes started here
 # would inherit that, but the tests check what the signals do.
@@ -67,7 +68,7 @@ class Bench(unittest.TestCase):
         self.write("process", '#!/bin/sh\nexec "%s" "%s" "$@"\n' % (sys.executable, FAKE), 0o755)
         self.grid = self.path("grid")
         os.mkdir(self.grid)
-        self.host, holder = grading.Addresses(3000).take()
+        self.host, holder = grader_addresses.Addresses(3000).take()
         self.addCleanup(holder.close)
 
     def living(self):

@@ -20,9 +20,9 @@ from unittest import mock
 from bench import ROOT
 
 import solutions
-from checks.generators import generate
-from checks.model import Step, Violation, direction_of
-from checks.paxos import PaxosChecker
+from chatroom_lab.checks.generators import generate
+from chatroom_lab.checks.model import Step, Violation, direction_of
+from chatroom_lab.checks.paxos import PaxosChecker
 from solutions import network
 
 LEADERS = {"lowest": min, "highest": max}

@@ -19,8 +19,7 @@ from pathlib import Path
 
 from bench import ROOT
 
-import grading
-import handout
+from chatroom_lab import grader_selection, handout
 import solutions
 import unprivileged
 
@@ -103,7 +102,8 @@ def check(options, passed_on):
     given = [f"--seeds={options.seeds}", *passed_on] + ([] if options.shrink else ["--no-shrink"])
     if options.check == "class":
         left_out = handout.beyond_handout(f"{ROOT}/tests")
-        cases = [f"--case={case}" for case in grading.all_cases(f"{ROOT}/tests") if case not in left_out][::3][:19]
+        cases = [f"--case={case}" for case in grader_selection.all_cases(f"{ROOT}/tests")
+                 if case not in left_out][::3][:19]
         return [all_correct("chat", *grade("chat", [None] * 30, *cases, *passed_on))]
     with ThreadPoolExecutor(options.graders) as pool:
         if options.check == "right":

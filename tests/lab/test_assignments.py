@@ -9,8 +9,7 @@ import unittest
 
 from bench import ROOT, Bench
 
-import checks
-import master
+from chatroom_lab import checks, master_constants
 
 
 def assignment(lab):
@@ -21,13 +20,13 @@ def assignment(lab):
 class Assignments(Bench):
     def test_each_states_every_property_that_is_checked(self):
         for lab in checks.LABS:
-            constants = vars(importlib.import_module("checks." + lab))
+            constants = vars(importlib.import_module("chatroom_lab.checks." + lab))
             names = [value for name, value in constants.items()
                      if name.isupper() and isinstance(value, str) and value.islower()]
             self.assertTrue(names, lab)
             self.assertEqual([name for name in names if "| `%s` |" % name not in assignment(lab)], [], lab)
 
-    @unittest.skipUnless(os.path.exists(master.BINARY), "needs ./build")
+    @unittest.skipUnless(os.path.exists(master_constants.BINARY), "needs ./build")
     def test_our_servers_print_what_the_examples_show(self):
         for lab in checks.LABS:
             script, shown = re.findall(br"(?s)```text\n(.*?)```", assignment(lab).encode("utf-8"))

@@ -10,9 +10,9 @@ import unittest
 
 from bench import LAB, Bench
 
-from cpu_times import ProcessTable
-from master_waits import now, poll
-from pacing import Pacer, Turn
+from chatroom_lab.cpu_times import ProcessTable
+from chatroom_lab.master_waits import now, poll
+from chatroom_lab.pacing import Pacer, Turn
 from test_submissions import needs_sandbox
 
 SPIN = "import os\nparent = os.getppid()\nwhile os.getppid() == parent: pass"

@@ -8,12 +8,12 @@ import unittest
 
 from bench import ROOT
 
-import grading
-from expected_logs import ExpectedLogs
-from handout import beyond_handout
+from chatroom_lab import grader_selection
+from chatroom_lab.expected_logs import ExpectedLogs
+from chatroom_lab.handout import beyond_handout
 
 TESTS = os.path.join(ROOT, "tests")
-FOLDERS = [folder for folder in [TESTS] + glob.glob(os.path.join(TESTS, "*")) if grading.all_cases(folder)]
+FOLDERS = [folder for folder in [TESTS] + glob.glob(os.path.join(TESTS, "*")) if grader_selection.all_cases(folder)]
 
 
 def read(*path):
@@ -24,7 +24,7 @@ def read(*path):
 class MarkingCases(unittest.TestCase):
     def setUp(self):
         self.cases = [os.path.join(folder, name) for folder in FOLDERS
-                      for name in set(grading.all_cases(folder)) - set(beyond_handout(folder))]
+                      for name in set(grader_selection.all_cases(folder)) - set(beyond_handout(folder))]
         self.assertGreater(len(self.cases), 150)
 
     def matching(self, ending, pattern):

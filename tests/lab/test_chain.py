@@ -11,8 +11,7 @@ HURRIED = """
 import sys, threading
 sys.path.insert(0, %r)
 import master
-master.labs_module()
-import chain_lab
+from chatroom_lab import chain_lab
 chain_lab.PAUSE = chain_lab.Chain.connect_after = 0.05
 chain_lab.DIE_LIMIT = 1.0
 status = master.main(sys.argv[1:])

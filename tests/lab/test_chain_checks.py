@@ -4,10 +4,10 @@ import unittest
 
 from test_assignments import assignment
 
-from checks.chain import RECEIVING, SENDING, UPDATES, ChainChecker, urls
-from checks.generators import generate
-from checks.generators.chain import ChainScript
-from checks.model import Step, Violation
+from chatroom_lab.checks.chain import RECEIVING, SENDING, UPDATES, ChainChecker, urls
+from chatroom_lab.checks.generators import generate
+from chatroom_lab.checks.generators.chain import ChainScript
+from chatroom_lab.checks.model import Step, Violation
 
 REFUSED = "refused"
 THREE = "addReplica 1; addReplica 2; addReplica 3; add s a; 2 ack commit; "

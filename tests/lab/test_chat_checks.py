@@ -5,10 +5,10 @@ import unittest
 
 from bench import ROOT
 
-from checks import FAULTS
-from checks.chat import MOST_BYTES, MOST_TEXTS, SENDS, ChatChecker, texts_of
-from checks.generators import generate
-from checks.model import Step, Violation
+from chatroom_lab.checks import FAULTS
+from chatroom_lab.checks.chat import MOST_BYTES, MOST_TEXTS, SENDS, ChatChecker, texts_of
+from chatroom_lab.checks.generators import generate
+from chatroom_lab.checks.model import Step, Violation
 
 THREE = "0 start 3 1; 1 start 3 2; 2 start 3 3; "
 REFUSED = "refused"

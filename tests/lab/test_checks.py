@@ -5,10 +5,10 @@ import unittest
 
 from bench import ROOT
 
-from checks import FAULTS, LABS, chain, chat, commit, paxos
-from checks.model import Step, Violation
-from checks.generators import generate
-from checks.shrink import CHECKERS
+from chatroom_lab.checks import FAULTS, LABS, chain, chat, commit, paxos
+from chatroom_lab.checks.model import Step, Violation
+from chatroom_lab.checks.generators import generate
+from chatroom_lab.checks.shrink import CHECKERS
 
 THREE = "0 start 3 1; 1 start 3 2; 2 start 3 3; "
 REFUSED = "refused"

@@ -10,7 +10,7 @@ HURRIED = """
 import sys
 sys.path.insert(0, %r)
 import master
-labs = master.labs_module()
+from chatroom_lab import labs
 labs.SETTLE = labs.START_SETTLE = labs.Commit.connect_after = 0.1
 labs.DIE_LIMIT = 0.3
 sys.exit(master.main(sys.argv[1:]))

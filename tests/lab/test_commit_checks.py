@@ -8,11 +8,11 @@ from test_checks import REFUSED, THREE
 from test_submissions import needs_sandbox
 
 import solutions
-from checks.commit import COORDINATOR_POINTS, PARTICIPANT_POINTS, CommitChecker
-from checks.generators import generate
-from checks.generators.commit import CommitScript, Walk
-from checks.generators.commit_coverage import SHARES
-from checks.model import Step, Violation
+from chatroom_lab.checks.commit import COORDINATOR_POINTS, PARTICIPANT_POINTS, CommitChecker
+from chatroom_lab.checks.generators import generate
+from chatroom_lab.checks.generators.commit import CommitScript, Walk
+from chatroom_lab.checks.generators.commit_coverage import SHARES
+from chatroom_lab.checks.model import Step, Violation
 
 ONE_SONG = THREE + "-1 add s a; 0 ack commit; "
 SILENT = "silent"

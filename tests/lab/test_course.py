@@ -7,15 +7,14 @@ import time
 
 from bench import LAB, Bench
 
-import master
+from chatroom_lab import master_base, master_connection, master_options, master_waits
 
 # The pauses after commands are seconds long.
 HURRIED = """
 import sys
 import master
-labs = master.labs_module()
-import chain_lab, paxos_lab
-labs.SETTLE = labs.START_SETTLE = chain_lab.PAUSE = master.CRASH_LIMIT = 0.01
+from chatroom_lab import chain_lab, labs, master_base, paxos_lab
+labs.SETTLE = labs.START_SETTLE = chain_lab.PAUSE = master_base.CRASH_LIMIT = 0.01
 paxos_lab.ACK_LIMIT = paxos_lab.AGREE_LIMIT = paxos_lab.RESTART_PAUSE = paxos_lab.LEARN_LIMIT = 0.01
 labs.DIE_LIMIT = chain_lab.DIE_LIMIT = paxos_lab.LEAVE_LIMIT = 30
 sys.exit(master.main(sys.argv[1:]))
@@ -38,8 +37,9 @@ class Habits(Bench):
                                             "--start-limit", "30"] + list(options), script)
 
     def test_only_servers_of_others_get_the_pause_of_their_course(self):
-        for name, lab in master.labs_module().LABS.items():
-            pauses = [lab(master.arguments(options), None).connect_after for options in ([], ["--servers", "/"])]
+        for name, lab in master_base.labs_module().LABS.items():
+            pauses = [lab(master_options.arguments(options), None).connect_after
+                      for options in ([], ["--servers", "/"])]
             self.assertEqual(pauses, [0, 2 if name == "chain" else 3])
 
     def test_every_lab_pauses_before_it_connects(self):
@@ -62,7 +62,8 @@ class Habits(Bench):
         self.assertIn(b"it refuses the broadcast in line 2", err)
 
     def test_a_late_answer_to_a_probe_is_not_taken_for_a_reply(self):
-        self.write("hurried.py", HURRIED.replace("sys.exit(", "import faults\nfaults.resume = lambda run, _: "
+        self.write("hurried.py", HURRIED.replace("sys.exit(", "from chatroom_lab import faults\n"
+                                                 "faults.resume = lambda run, _: "
                                                  "faults.await_views(run, 0, 'resume')\nsys.exit("))
         _, out, err = self.play(START + b"0 resume\n0 get\n0 alive\n", "late", ["--no-probes"])
         self.assertEqual(out, b"messages \nalive 0\n")
@@ -78,7 +79,7 @@ class Habits(Bench):
         for process in ("#!/bin/sh\n%s &\n", "#!/bin/sh\nsetsid %s &\n", "nohup %s &\nexit 1\n"):
             played = self.play(START + b"0 alive\n0 crash\n" + START + b"0 get\n", process=process)
             self.assertEqual(played, (0, b"alive 0\nmessages \n", b""), process)
-            self.assertRaises(socket.error, master.dial, self.host, 10000, master.now() + 5)
+            self.assertRaises(socket.error, master_connection.dial, self.host, 10000, master_waits.now() + 5)
 
     def test_a_crash_may_leave_threads_or_helpers(self):
         for lab, script, habit, process in (
@@ -95,7 +96,7 @@ class Habits(Bench):
     def test_white_space_around_frames_is_no_reply(self):
         stream = b"7-alive 0\n7-alive 1\r\n8-alive 2\n\nalive 3\n9-messages 7-alive 4\n"
         for size in range(1, len(stream) + 1):
-            replies = master.Replies()
+            replies = master_connection.Replies()
             for at in range(0, len(stream), size):
                 replies.feed(stream[at:at + size])
             self.assertEqual(b"|".join(replies.complete), b"alive 0|alive 1|alive 2|alive 3|messages |alive 4")

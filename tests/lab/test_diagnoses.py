@@ -8,13 +8,11 @@ import unittest
 import unprivileged
 from bench import FAKE, Bench
 
-import journal
-import timeline
-import timeline_excerpt
-from checks.chat import ChatChecker, texts_of
-from checks.model import Step, Violation, quoted
-from checks.shrink import CHECKERS
-from timeline import ERROR, RECEIVED, SENT, STEP
+from chatroom_lab import journal, timeline, timeline_excerpt
+from chatroom_lab.checks.chat import ChatChecker, texts_of
+from chatroom_lab.checks.model import Step, Violation, quoted
+from chatroom_lab.checks.shrink import CHECKERS
+from chatroom_lab.timeline import ERROR, RECEIVED, SENT, STEP
 
 
 class Texts(unittest.TestCase):

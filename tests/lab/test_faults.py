@@ -12,12 +12,8 @@ import warnings
 
 from bench import Bench, ROOT, possible
 
-import master
-import journal
-import namespaces
-import relays
-import sandbox
-from socket_table import TCP, UDP
+from chatroom_lab import journal, master_waits, namespaces, relays, sandbox
+from chatroom_lab.socket_table import TCP, UDP
 
 HOST = "127.0.0.1"
 LIMIT = 30      # seconds, reached only if a test fails
@@ -88,7 +84,7 @@ class Grid(relays.Relays):
 
 
 def eventually(condition):
-    return master.poll(condition, master.now() + LIMIT)
+    return master_waits.poll(condition, master_waits.now() + LIMIT)
 
 
 def error_of(call, *arguments):
@@ -295,7 +291,8 @@ for line in master.makefile("rb"):
 # Runs the master after a statement that changes the lab.
 CHANGED = """
 import sys
-import master, faults, relays
+import master
+from chatroom_lab import faults, relays
 faults.STRANGER_LIMIT = 0.2
 %s
 sys.exit(master.main(sys.argv[1:]))

@@ -8,12 +8,10 @@ import unittest
 
 from bench import Bench
 
-import file_tripwire
-import master
-import process_tree
+from chatroom_lab import file_tripwire, master_commands, master_errors, master_waits, process_tree
 import solutions
-import terminal
-from checks.model import Step
+from chatroom_lab import terminal
+from chatroom_lab.checks.model import Step
 
 LAYOUTS = ("state-@", "3pc_@.log", "@log.v2", "state/@.json", "state/server@/slot-#", "data@/#/log", "log-@-#",
            "state/2000@.db")
@@ -44,7 +42,7 @@ class Files(Bench):
         writer = subprocess.Popen(["setsid", sys.executable, "-S", "-c", WRITER], cwd=self.grid, stdin=subprocess.PIPE,
                                   stdout=stdout)
         tree = process_tree.ProcessTree(writer.pid, "none")
-        self.assertTrue(master.poll(tree.is_alive, master.now() + 30))
+        self.assertTrue(master_waits.poll(tree.is_alive, master_waits.now() + 30))
         wire = file_tripwire.FileTripwire(1, tree, self.grid, 1, place)
         self.addCleanup(wire.close)
         wire.arm(is_alone)
@@ -114,14 +112,14 @@ class Lines(unittest.TestCase):
             words = [chance.choice(["writing", "after", "2", "0"]) for _ in range(chance.randint(0, 3))]
             line = " ".join(["1", "kill"] + words)
             try:
-                self.assertEqual(master.parse(line.encode()).after, Step(line).after)
+                self.assertEqual(master_commands.parse(line.encode()).after, Step(line).after)
                 valid.add(line)
-            except master.LabError:
+            except master_errors.LabError:
                 pass
         self.assertEqual(valid, {"1 kill", "1 kill after 2", "1 kill writing", "1 kill writing 2"})
 
     def test_the_terminal_completes_it(self):
-        self.assertEqual(terminal.completions(["0", "kill"], "w", 1, [0], master.COMMANDS), ["writing"])
+        self.assertEqual(terminal.completions(["0", "kill"], "w", 1, [0], master_commands.COMMANDS), ["writing"])
 
 
 if __name__ == "__main__":

@@ -10,13 +10,12 @@ from argparse import Namespace
 
 from bench import Bench, ROOT
 
-import checks
-import guarantees
+from chatroom_lab import checks, guarantees
 import solutions
-import weights
-from checks import exercises
-from checks.generators import generate
-from guarantees import HELD, NOT_JUDGED, VIOLATED
+from chatroom_lab import weights
+from chatroom_lab.checks import exercises
+from chatroom_lab.checks.generators import generate
+from chatroom_lab.guarantees import HELD, NOT_JUDGED, VIOLATED
 
 PAXOS = b"""# check: paxos
 0 start 2 10000

@@ -9,9 +9,7 @@ import zipfile
 
 from bench import Bench, ROOT
 
-import archives
-import handed_in
-import submissions
+from chatroom_lab import archives, handed_in, submissions
 
 SCRIPT = b"#!/bin/sh\necho \"$1\"\n"
 

@@ -19,8 +19,8 @@ import unittest
 
 from bench import Bench, FAKE, ROOT, possible
 
-import grading
-import master
+from chatroom_lab import (grader_addresses, grader_case, master_commands, master_connection, master_constants,
+                          master_errors, master_signals, master_waits)
 
 PAIR = b"0 start 2 10000\n1 start 2 10001\n"
 # A master that gets a signal just after `Popen.poll` has taken its lock. The alarm ends it if it hangs.
@@ -62,23 +62,25 @@ def fed_in_pieces(reader, stream):
 
 class Parsing(unittest.TestCase):
     def error(self, line):
-        with self.assertRaises(master.LabError) as caught:
-            master.parse(line)
+        with self.assertRaises(master_errors.LabError) as caught:
+            master_commands.parse(line)
         return caught.exception.message
 
     def test_each_command_is_parsed(self):
-        self.assertEqual(master.parse(b"2 start 3 10000"), master.Command("start", 2, n=3, port=10000))
-        self.assertEqual(master.parse(b"0 get"), master.Command("get", 0))
-        self.assertEqual(master.parse(b"7 alive"), master.Command("alive", 7))
-        self.assertEqual(master.parse(b"7 crash"), master.Command("crash", 7))
-        self.assertEqual(master.parse(b"sleep 20"), master.Command("sleep", ms=20.0))
-        self.assertEqual(master.parse(b"exit"), master.Command("exit"))
+        self.assertEqual(master_commands.parse(b"2 start 3 10000"),
+                         master_commands.Command("start", 2, n=3, port=10000))
+        self.assertEqual(master_commands.parse(b"0 get"), master_commands.Command("get", 0))
+        self.assertEqual(master_commands.parse(b"7 alive"), master_commands.Command("alive", 7))
+        self.assertEqual(master_commands.parse(b"7 crash"), master_commands.Command("crash", 7))
+        self.assertEqual(master_commands.parse(b"sleep 20"), master_commands.Command("sleep", ms=20.0))
+        self.assertEqual(master_commands.parse(b"exit"), master_commands.Command("exit"))
 
     def test_a_text_keeps_its_blanks_and_bytes(self):
-        self.assertEqual(master.parse(b"0 broadcast  a  b\xff").text, b" a  b\xff")
+        self.assertEqual(master_commands.parse(b"0 broadcast  a  b\xff").text, b" a  b\xff")
 
     def test_blanks_around_a_line_are_dropped(self):
-        self.assertEqual(master.parse(b" \t0  broadcast a b \r"), master.Command("broadcast", 0, text=b"a b"))
+        self.assertEqual(master_commands.parse(b" \t0  broadcast a b \r"),
+                         master_commands.Command("broadcast", 0, text=b"a b"))
 
     def test_an_unknown_command_is_reported(self):
         for line in (b"0 dance", b"0", b"get", b"0 get x", b"0 broadcast", b"0 start 1", b"sleep x",
@@ -96,14 +98,14 @@ class Parsing(unittest.TestCase):
 
     def test_lines_do_not_depend_on_chunk_boundaries(self):
         stream = b"a\n\nbc\n\xff d\nrest"
-        for lines in fed_in_pieces(master.Lines, stream):
+        for lines in fed_in_pieces(master_connection.Lines, stream):
             self.assertEqual(list(lines.complete), [b"a", b"", b"bc", b"\xff d"])
             self.assertEqual(lines.take_partial(), b"rest")
 
 
     def test_payloads_with_their_length_are_replies_too(self):
         stream = b"10-ack commit13-coordinator 0\n8-resp a\nbalive 0\n\nmessages 1-2\n"
-        for replies in fed_in_pieces(master.Replies, stream):
+        for replies in fed_in_pieces(master_connection.Replies, stream):
             self.assertEqual([reply for reply in replies.complete if reply],
                              [b"ack commit", b"coordinator 0", b"resp a\nb", b"alive 0", b"messages 1-2"])
             self.assertEqual(replies.take_partial(), b"")
@@ -121,9 +123,9 @@ class Waiting(unittest.TestCase):
         high = fcntl.fcntl(source, fcntl.F_DUPFD, 1024)
         for each in (source, sink, high):
             self.addCleanup(os.close, each)
-        self.assertRaises(master.TimedOut, master.ready, high, master.now() + 0.01)
+        self.assertRaises(master_errors.TimedOut, master_waits.ready, high, master_waits.now() + 0.01)
         os.write(sink, b"x")
-        self.assertEqual(master.ready(high, master.now() + 10), select.POLLIN)
+        self.assertEqual(master_waits.ready(high, master_waits.now() + 10), select.POLLIN)
 
 
 class Commands(Bench):
@@ -256,13 +258,13 @@ class Commands(Bench):
         self.assertEqual(self.living(), [])
 
     def test_a_signal_is_raised_again_if_it_was_lost(self):
-        signals = master.Signals()
-        self.assertRaises(master.Signalled, signals.handle, signal.SIGTERM, None)
+        signals = master_signals.Signals()
+        self.assertRaises(master_signals.Signalled, signals.handle, signal.SIGTERM, None)
         signals.handle(signal.SIGINT, None)
-        signals.raised -= master.RAISE_AGAIN
-        self.assertRaises(master.Signalled, signals.handle, signal.SIGINT, None)
-        signals = master.Signals()
-        with self.assertRaises(master.Signalled):
+        signals.raised -= master_constants.RAISE_AGAIN
+        self.assertRaises(master_signals.Signalled, signals.handle, signal.SIGINT, None)
+        signals = master_signals.Signals()
+        with self.assertRaises(master_signals.Signalled):
             with signals:
                 signals.handle(signal.SIGTERM, None)
                 reached = True
@@ -312,7 +314,7 @@ class Failures(Bench):
         """Runs a script that must fail with these messages, one a line. Returns its standard
         error."""
         status, printed, err = self.master(script, arguments, modes, **more)
-        reported = [line for line in err.split(b"\n") if line.startswith(grading.ERROR_PREFIXES)]
+        reported = [line for line in err.split(b"\n") if line.startswith(grader_case.ERROR_PREFIXES)]
         self.assertEqual((status, reported, printed), (1, messages, out), err)
         return err
 
@@ -691,7 +693,7 @@ class Grading(Bench):
             self.assertEqual(self.living(), [])
 
     def test_addresses_in_use_are_skipped(self):
-        one, two = grading.Addresses(3000), grading.Addresses(3000)
+        one, two = grader_addresses.Addresses(3000), grader_addresses.Addresses(3000)
         held = [addresses.take() for addresses in (one, two, one, two)]
         self.assertEqual(len(set(host for host, _ in held)), 4)
         for _, holder in held:

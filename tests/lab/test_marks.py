@@ -8,8 +8,7 @@ import tempfile
 from bench import LAB, ROOT, Bench
 from test_submissions import needs_sandbox
 
-import grading
-import master
+from chatroom_lab import grader_case, master_connection
 
 SERVER = 'exec "%s" student.py plain "$@"\n' % sys.executable
 
@@ -82,9 +81,9 @@ class Verdicts(Bench):
 
     def test_an_endless_log_is_trimmed(self):
         with open(self.path("log"), "a+b") as log:
-            log.truncate(3 * grading.KEPT_BYTES)
-            grading.trim(log.fileno())
-        self.assertAlmostEqual(os.path.getsize(self.path("log")), grading.KEPT_BYTES, delta=100)
+            log.truncate(3 * grader_case.KEPT_BYTES)
+            grader_case.trim(log.fileno())
+        self.assertAlmostEqual(os.path.getsize(self.path("log")), grader_case.KEPT_BYTES, delta=100)
 
     def test_a_master_that_does_not_start_gives_no_mark(self):
         self.expect(None, "No such file", ["--python", self.path("missing")])
@@ -154,7 +153,7 @@ class Verdicts(Bench):
         self.expect(0, "within 3 s; server 0 sent no newline after `alive 0`")
 
     def test_an_incomplete_frame_shows_in_one_line(self):
-        replies = master.Replies()
+        replies = master_connection.Replies()
         replies.feed(b"3-ack\n")
         self.assertEqual(replies.partial_hint("it"), "")
         replies.feed(b"9-ack\xff\n")

@@ -7,10 +7,7 @@ import unittest
 
 import bench  # noqa: F401 (it sets the path)
 
-import grading
-import master
-import labs
-import ovid_lab
+from chatroom_lab import grader_case, labs, master_base, master_errors, ovid_lab
 
 
 class Parser(ovid_lab.Ovid):
@@ -40,13 +37,13 @@ class Commands(unittest.TestCase):
                 (b"127.0.0.1:5000 start 80", b"Invalid port: 80"),
                 (b"127.0.0.1:65536 get", b"Invalid pid: 127.0.0.1:65536"),
                 (b"0 get", b"Invalid pid: 0")]:
-            with self.assertRaises(master.LabError) as raised:
+            with self.assertRaises(master_errors.LabError) as raised:
                 Parser().parse(line)
             self.assertEqual(raised.exception.message, error)
 
     def test_addresses_show_the_lab(self):
         self.assertIs(labs.lab_of(b"127.0.0.1:5000 alive\n"), ovid_lab.Ovid)
-        self.assertIs(labs.lab_of(b"0 broadcast 127.0.0.1:5000\n"), master.Master)
+        self.assertIs(labs.lab_of(b"0 broadcast 127.0.0.1:5000\n"), master_base.Master)
 
 
 class Configurations(unittest.TestCase):
@@ -56,7 +53,7 @@ class Configurations(unittest.TestCase):
         for name in ("a.json", "a_b.json", "c.json"):
             open(os.path.join(folder, name), "w").close()
         for case, name in [("a_b_c", "a_b.json"), ("a_c", "a.json"), ("b", None)]:
-            found = grading.Case(case, folder, folder, None).configuration()
+            found = grader_case.Case(case, folder, folder, None).configuration()
             self.assertEqual(found and os.path.basename(found), name)
 
 

@@ -5,9 +5,7 @@ import unittest
 
 from bench import Bench
 
-import grading
-import master
-import paxos_lab
+from chatroom_lab import expected_logs, master_errors, paxos_lab
 
 
 class Parsed(object):
@@ -37,7 +35,7 @@ class Commands(unittest.TestCase):
         for line in [b"0 msg 7", b"0 msg 7 two words", b"0 msg x y", b"-1 msg 7 a", b"-1 crash",
                      b"0 get", b"0 get all", b"1 crashAfterP1b 2", b"1 crashP1a x", b"1 crash 2",
                      b"x crash", b"1 broadcast a"]:
-            self.assertRaises(master.LabError, self.parse, line)
+            self.assertRaises(master_errors.LabError, self.parse, line)
 
 
 class Exiting(object):
@@ -107,8 +105,8 @@ class Acknowledgements(Bench):
 class Expected(unittest.TestCase):
     def faults(self, printed):
         text = b"{'count': 2, 'mandatory': 'A,B', 'optional': 'C'}\n"
-        self.assertTrue(grading.ExpectedLogs.matches(text))
-        return grading.ExpectedLogs(text).faults(printed)
+        self.assertTrue(expected_logs.ExpectedLogs.matches(text))
+        return expected_logs.ExpectedLogs(text).faults(printed)
 
     def test_equal_logs_with_all_mandatory_words_are_correct(self):
         self.assertEqual(self.faults(b"chatLog A,B\nchatLog A,B\n"), [])
@@ -127,22 +125,22 @@ class Expected(unittest.TestCase):
     def test_the_form_is_that_of_python_and_json(self):
         for text in (b'{"optional": "", "mandatory": "A, B", "count": 1}', b"{'count':1,'mandatory':'A,B',}",
                      b"{'count': 1, 'mandatory': \"B,A\", 'optional': ''}\r\n\r\n"):
-            self.assertEqual(grading.ExpectedLogs(text).faults(b"chatLog A,B\n"), [], text)
-        fault, = grading.ExpectedLogs(b"{'count': 1; 'mandatory': 'A'}").faults(b"chatLog A\n")
+            self.assertEqual(expected_logs.ExpectedLogs(text).faults(b"chatLog A,B\n"), [], text)
+        fault, = expected_logs.ExpectedLogs(b"{'count': 1; 'mandatory': 'A'}").faults(b"chatLog A\n")
         self.assertIn("the expected output is not valid: {'count': 1; ", fault)
 
     def test_each_line_describes_the_next_logs(self):
-        expected = grading.ExpectedLogs(b"{'count': 2, 'mandatory': 'A'}\n{'count': 1, 'mandatory': 'A,B'}")
+        expected = expected_logs.ExpectedLogs(b"{'count': 2, 'mandatory': 'A'}\n{'count': 1, 'mandatory': 'A,B'}")
         self.assertEqual(expected.faults(b"chatLog A\nchatLog A\nchatLog A,B\n"), [])
         self.assertEqual(expected.faults(b"chatLog A\nchatLog A,B\nchatLog A,B\n"),
                          ["two logs differ: chatLog A and chatLog A,B"])
 
     def test_an_empty_log_is_valid(self):
-        expected = grading.ExpectedLogs(b"{'count': 1, 'mandatory': '', 'optional': ''}")
+        expected = expected_logs.ExpectedLogs(b"{'count': 1, 'mandatory': '', 'optional': ''}")
         self.assertEqual(expected.faults(b"chatLog \n"), [])
 
     def test_other_outputs_are_compared_exactly(self):
-        self.assertFalse(grading.ExpectedLogs.matches(b"messages a\n"))
+        self.assertFalse(expected_logs.ExpectedLogs.matches(b"messages a\n"))
 
 
 if __name__ == "__main__":

@@ -4,9 +4,9 @@ import unittest
 
 from test_checks import REFUSED, THREE, verdict
 
-from checks import FAULTS
-from checks.generators.paxos import PaxosScript
-from checks.model import Step
+from chatroom_lab.checks import FAULTS
+from chatroom_lab.checks.generators.paxos import PaxosScript
+from chatroom_lab.checks.model import Step
 
 
 class Checker(unittest.TestCase):

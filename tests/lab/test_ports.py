@@ -12,7 +12,7 @@ import unittest
 
 from bench import Bench, LAB, possible
 
-import master
+from chatroom_lab import master_connection, master_waits
 
 HOST = "127.0.0.1"
 FIRST = 40000
@@ -59,7 +59,7 @@ class Inside(Bench):
         narrow(2)
         server = listener(10000)
         self.addCleanup(server.close)
-        connection = master.Connection(HOST, 10000, master.now() + 5)
+        connection = master_connection.Connection(HOST, 10000, master_waits.now() + 5)
         taken = connection.socket.getsockname()[1]
         listener(taken).close()
         # The port is also free while it is in TIME_WAIT, because our side closed first.
@@ -85,7 +85,7 @@ class Inside(Bench):
                     pass
                 plain.close()
                 with self.assertRaises(socket.error) as caught:
-                    master.Connection(HOST, port, master.now() + 5)
+                    master_connection.Connection(HOST, port, master_waits.now() + 5)
                 self.assertEqual(caught.exception.errno, errno.ECONNREFUSED)
         self.assertGreater(met, 0, "the case did not occur")
         for port in (FIRST, FIRST + 1):

@@ -9,13 +9,8 @@ import unittest
 
 from test_faults import BOTH_WAYS, HOST, LIMIT, error_of, eventually, in_child
 
-import address_book
-import datagram_proxies
-import namespaces
-import port_pool
-import proxies
-import relays
-from socket_table import TCP, UDP
+from chatroom_lab import address_book, datagram_proxies, namespaces, port_pool, proxies, relays
+from chatroom_lab.socket_table import TCP, UDP
 
 IDS = range(3)
 

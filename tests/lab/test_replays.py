@@ -11,13 +11,9 @@ import unittest
 
 from bench import Bench, LAB
 
-import checks
-import grading
-import replay_command
-import submissions
-import texts
-from checks import FAULTS, LAB_FAULTS
-from checks.generators import generate
+from chatroom_lab import checks, grader_options, replay_command, submissions, texts
+from chatroom_lab.checks import FAULTS, LAB_FAULTS
+from chatroom_lab.checks.generators import generate
 from test_submissions import needs_sandbox
 
 SCRIPT = "# check: chat\n0 start 1 10000\n0 alive\n"
@@ -81,7 +77,7 @@ class Replays(Bench):
         self.write("chatroom", "#!/bin/sh\nprintenv LAB_GRADER_OPTIONS\n", 0o755)
         given = [self.path("one.input"), "--submission", self.archive, "--browser"]
         carried = self.run_tool("grading.py", given, LAB_BINARY=self.path("chatroom"))[1]
-        self.assertEqual(grading.arguments(json.loads(carried.decode("ascii"))).output, self.path("test_output"))
+        self.assertEqual(grader_options.arguments(json.loads(carried.decode("ascii"))).output, self.path("test_output"))
 
     def test_reports_are_checked_before_any_build(self):
         os.symlink("nowhere/marks.csv", self.path("link.csv"))
@@ -135,10 +131,10 @@ class Commands(unittest.TestCase):
     def test_every_option_of_a_verdict_is_carried(self):
         given = ["--submission=ann", "--lab=commit", "--seeds=1", "--vote=length", "--runtime=smol", "--strict",
                  "--time=7.5", "--connect-after=8", "--memory=99", "--processes=98", "--python=pypy", "--master-debug"]
-        marked = grading.arguments(given)
+        marked = grader_options.arguments(given)
         marked.kept = marked.output
         words = self.words(replay_command.command("one.input", "ann", marked))
-        replayed = grading.arguments(words[words.index("one.input"):])
+        replayed = grader_options.arguments(words[words.index("one.input"):])
         for name in set(submissions.DECISIVE + ("python", "master_debug")) - {"lab"}:
             self.assertTrue(getattr(marked, name), name)
             self.assertEqual(getattr(replayed, name), getattr(marked, name))
@@ -168,10 +164,3 @@ class SavedTexts(Bench):
     def test_a_header_that_does_not_count_gets_a_warning(self):
         for header in (b"# mine\n# check: chat\n", b"# check chat\n", b"# check:\xc2\xa0chat\n"):
             self.assertIn(b"is not checked", self.master(header)[2])
-
-
-class Options(Bench):
-    def test_released_abbreviations_keep_their_meaning(self):
-        for length in range(len("--f"), len("--fail-fast")):
-            self.assertTrue(grading.arguments(["--fail-fast"[:length], "--submission", LAB]).fail_fast)
-        self.assertIn(b"usage:", self.run_tool("grading.py", ["--h"])[1])

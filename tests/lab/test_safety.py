@@ -6,10 +6,10 @@ import unittest
 
 from bench import ROOT
 
-import texts
-from checks.model import Step, Violation
-from checks.shrink import CHECKERS
-from wrong_replies import violates_safety
+from chatroom_lab import texts
+from chatroom_lab.checks.model import Step, Violation
+from chatroom_lab.checks.shrink import CHECKERS
+from chatroom_lab.wrong_replies import violates_safety
 
 TWO = "0 start 2 10000;1 start 2 10001;"
 CHAT = TWO + "0 broadcast a;0 broadcast b;"

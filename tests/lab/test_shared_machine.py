@@ -8,8 +8,7 @@ import tempfile
 import unprivileged
 from bench import Bench
 
-import grading
-import port_pool
+from chatroom_lab import grader_case, grader_options, port_pool
 
 # Calls its peers once. `get` tells whether a call has arrived, or in the Paxos lab what the file STATE holds.
 SERVER = """
@@ -140,7 +139,7 @@ while me == 2 and len(os.listdir(%r)) < 2:
 
     def test_a_master_inherits_no_file_that_is_being_copied_for_another_run(self):
         """Linux refuses to run a program that any process has open for writing."""
-        case = grading.Case("one", self.folder, self.folder, grading.arguments([]))
+        case = grader_case.Case("one", self.folder, self.folder, grader_options.arguments([]))
         case.command = lambda: ["ls", "-l", "/proc/self/fd"]
         with open(self.path("half-copied"), "wb"), open(self.path("listing"), "wb") as out, \
                 tempfile.TemporaryFile() as records:

@@ -10,9 +10,9 @@ from argparse import Namespace
 
 from bench import LAB, ROOT
 
-from checks.model import Step
-from checks.shrink import CHECKERS, SHORT, Shrinker
-from generated import Search
+from chatroom_lab.checks.model import Step
+from chatroom_lab.checks.shrink import CHECKERS, SHORT, Shrinker
+from chatroom_lab.generated import Search
 
 
 def saved(*pattern):

@@ -10,12 +10,11 @@ import unittest
 
 from bench import ROOT
 
-import capacity
-import runner
-from cpu_times import ProcessTable, Thread, Tree
-from grader_case import Case
-from pacing import Admission, Turn
-from starvation import Meter
+from chatroom_lab import capacity, runner
+from chatroom_lab.cpu_times import ProcessTable, Thread, Tree
+from chatroom_lab.grader_case import Case
+from chatroom_lab.pacing import Admission, Turn
+from chatroom_lab.starvation import Meter
 
 STEP = 0.25
 

@@ -11,12 +11,10 @@ import unittest
 from bench import Bench
 from test_faults import HOST, Grid, error_of, eventually, in_child, needs_ipv6, needs_namespaces
 
-import master
-import relays
-import strikes
-from checks.answers import Answers
-from checks.model import Checker, Step, Violation
-from socket_table import TCP, UDP
+from chatroom_lab import master_commands, master_errors, relays, strikes
+from chatroom_lab.checks.answers import Answers
+from chatroom_lab.checks.model import Checker, Step, Violation
+from chatroom_lab.socket_table import TCP, UDP
 
 MASTER_PORT = 10001
 HEARTBEAT = b"beat"
@@ -284,9 +282,9 @@ class Lines(unittest.TestCase):
             words = [chance.choice(["after", "1", "0", "-1"]) for _ in range(chance.randint(0, 3))]
             line = " ".join(["2", chance.choice(["kill", "hold", "release"])] + words)
             try:
-                self.assertEqual(master.parse(line.encode()).after, Step(line).after)
+                self.assertEqual(master_commands.parse(line.encode()).after, Step(line).after)
                 valid.add(line.replace("hold 0", "hold 1").replace("release 0", "release 1"))
-            except master.LabError:
+            except master_errors.LabError:
                 pass
         self.assertEqual(valid, {"2 kill", "2 kill after 1", "2 hold 1", "2 hold 1 after 1", "2 release 1"})
 

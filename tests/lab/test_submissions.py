@@ -19,9 +19,7 @@ import xml.etree.ElementTree as xml
 import unprivileged
 from bench import Bench, ROOT
 
-import master
-import reports
-import sandbox
+from chatroom_lab import master_commands, master_errors, master_waits, reports, sandbox
 
 FOREIGN = os.path.join(ROOT, "tests", "foreign", "foreign.py")
 
@@ -114,7 +112,7 @@ class Sandbox(Bench):
             build = subprocess.Popen([sys.executable, os.path.join(ROOT, "lab", "sandbox.py")] + more
                                      + ["--", "sh", "-c", script], stdout=subprocess.PIPE, bufsize=0)
             self.assertEqual(build.stdout.readline(), b"ready\n")
-            self.assertTrue(master.poll(lambda: catches(build.pid, signal.SIGQUIT), master.now() + 30))
+            self.assertTrue(master_waits.poll(lambda: catches(build.pid, signal.SIGQUIT), master_waits.now() + 30))
             build.send_signal(signal.SIGINT)
             self.assertEqual(build.communicate()[0], b"", more)
 
@@ -137,14 +135,14 @@ class Faults(Bench):
 
     def test_each_fault_is_parsed(self):
         for line, command in (
-                (b"1 pause", master.Command("pause", 1)), (b"1 resume", master.Command("resume", 1)),
-                (b"1 flood", master.Command("flood", 1)),
-                (b"1 stranger ping  x", master.Command("stranger", 1, text=b"ping  x")),
-                (b"1 cut 2", master.Command("cut", 1, text=b"", n=2)),
-                (b"1 heal 2 one-way", master.Command("heal", 1, text=b"one-way", n=2))):
-            self.assertEqual(master.parse(line), command)
+                (b"1 pause", master_commands.Command("pause", 1)), (b"1 resume", master_commands.Command("resume", 1)),
+                (b"1 flood", master_commands.Command("flood", 1)),
+                (b"1 stranger ping  x", master_commands.Command("stranger", 1, text=b"ping  x")),
+                (b"1 cut 2", master_commands.Command("cut", 1, text=b"", n=2)),
+                (b"1 heal 2 one-way", master_commands.Command("heal", 1, text=b"one-way", n=2))):
+            self.assertEqual(master_commands.parse(line), command)
         for line in (b"1 cut", b"1 cut x", b"1 cut 2 3", b"1 pause 2", b"1 stranger"):
-            self.assertRaises(master.LabError, master.parse, line)
+            self.assertRaises(master_errors.LabError, master_commands.parse, line)
 
     @needs_sandbox
     def test_a_cut_link_is_silent_and_heals(self):
@@ -204,14 +202,14 @@ class Marks(Bench):
         self.change("lab/submissions.py", "BUILD_SECONDS = 600", "BUILD_SECONDS = 2")
         for grader, mark in self.endless_builds():
             self.assertIn(b"./build did not end within 2 s", grader.communicate()[0])
-            self.assertTrue(master.poll(lambda mark=mark: not running(mark), master.now() + 30))
+            self.assertTrue(master_waits.poll(lambda mark=mark: not running(mark), master_waits.now() + 30))
 
     def test_nothing_of_a_build_outlasts_a_terminated_grader(self):
         for grader, mark in self.endless_builds():
-            self.assertTrue(master.poll(lambda mark=mark: running(mark), master.now() + 60))
+            self.assertTrue(master_waits.poll(lambda mark=mark: running(mark), master_waits.now() + 60))
             grader.terminate()
             self.assertIn(b"add --resume", grader.communicate()[0])
-            self.assertTrue(master.poll(lambda mark=mark: not running(mark), master.now() + 30))
+            self.assertTrue(master_waits.poll(lambda mark=mark: not running(mark), master_waits.now() + 30))
             self.assertFalse(os.path.exists(self.path("marks.csv")))
 
     @needs_sandbox

@@ -12,8 +12,7 @@ import unittest
 
 from bench import ROOT
 
-import grading
-import master
+from chatroom_lab import grader_addresses, master_constants
 
 
 def read(page):
@@ -23,9 +22,9 @@ def read(page):
 
 
 class Pages(unittest.TestCase):
-    @unittest.skipUnless(os.path.exists(master.BINARY), "needs ./build")
+    @unittest.skipUnless(os.path.exists(master_constants.BINARY), "needs ./build")
     def test_scripts_print_what_is_shown(self):
-        host, holder = grading.Addresses(3000).take()
+        host, holder = grader_addresses.Addresses(3000).take()
         self.addCleanup(holder.close)
         state = tempfile.mkdtemp()      # a program outside target/ has no default
         self.addCleanup(shutil.rmtree, state)

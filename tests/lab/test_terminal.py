@@ -10,9 +10,7 @@ import unittest
 
 from bench import Bench
 
-import labs
-import master
-import terminal
+from chatroom_lab import labs, master_commands, terminal
 
 try:
     import readline
@@ -218,7 +216,7 @@ class Terminal(Bench):
                 (["1"], "", ["start "]), (["1", "cut"], "", ["0"]),
                 (["1", "start"], "", ["2 "]), (["1", "start", "2"], "1", ["10001"]),
                 (["0", "broadcast"], "", []), (["sleep"], "", [])):
-            self.assertEqual(terminal.completions(before, word, 2, [0], master.COMMANDS), offered)
+            self.assertEqual(terminal.completions(before, word, 2, [0], master_commands.COMMANDS), offered)
 
     def test_suggestions(self):
         for line, meant in (
@@ -226,7 +224,7 @@ class Terminal(Bench):
                 (b"0 crsh", "0 crash"), (b"quit", "exit"), (b"slep 5", "sleep MS"), (b"0", ""), (b"\xff", ""),
                 (b"0 say hi", "0 broadcast TEXT"), (b"start", "ID start N PORT"), (b"0 cutt 1", "0 cut 1"),
                 (b"stop 1", "1 pause")):
-            self.assertEqual(terminal.suggestion(line, master.COMMANDS), meant)
+            self.assertEqual(terminal.suggestion(line, master_commands.COMMANDS), meant)
         for line, meant in ((b"0 crashafteracks", "0 crashAfterAck"), (b"0 ad S U", "0 add SONG URL")):
             self.assertEqual(terminal.suggestion(line, labs.COMMIT_COMMANDS), meant)
 

@@ -9,9 +9,7 @@ import unittest
 from bench import LAB, Bench
 from test_submissions import needs_sandbox
 
-import server_output
-import timeline
-import timeline_excerpt
+from chatroom_lab import server_output, timeline, timeline_excerpt
 
 SERVER = 'exec "%s" student.py plain "$@"\n' % sys.executable
 

@@ -9,7 +9,7 @@ import sys
 
 import bench
 
-import namespaces
+from chatroom_lab import namespaces
 
 COMMAND = [sys.executable, os.path.join(bench.LAB, "unprivileged.py")]
 

@@ -19,7 +19,9 @@ from typing import Any
 ROOT = Path(__file__).resolve().parents[2]
 sys.path.insert(0, str(ROOT))
 
-import master  # noqa: E402
+import master  # noqa: E402, F401 (it loads the package chatroom_lab)
+from chatroom_lab import (master_base, master_commands, master_errors, master_main, master_servers,  # noqa: E402
+                          master_waits)
 
 # The time limit for what must happen, in seconds.
 TIMEOUT = 30
@@ -27,7 +29,7 @@ TIMEOUT = 30
 AS_MASTER = "--as-master"
 
 
-class UntimedMaster(master.Master):
+class UntimedMaster(master_base.Master):
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
         # The broadcasts so far, without those that a server has refused.
@@ -35,7 +37,7 @@ class UntimedMaster(master.Master):
         # For each server, how many of them came before its start.
         self.missed: dict[int, int] = {}
 
-    def broadcast(self, command: master.Command) -> None:
+    def broadcast(self, command: master_commands.Command) -> None:
         super().broadcast(command)
         self.accepted += 1
 
@@ -44,12 +46,12 @@ class UntimedMaster(master.Master):
             self.accepted -= 1
         super().fail(message, hint, status)
 
-    def launch(self, command: master.Command) -> master.Server:
+    def launch(self, command: master_commands.Command) -> master_servers.Server:
         self.wait_for_delivery()
         self.missed[command.pid] = self.accepted
         return super().launch(command)
 
-    def sleep(self, _: master.Command) -> None:
+    def sleep(self, _: master_commands.Command) -> None:
         self.wait_for_delivery()
 
     def wait_for_delivery(self) -> None:
@@ -61,33 +63,33 @@ class UntimedMaster(master.Master):
         def is_delivered() -> bool:
             return all(self.log_length(it) >= self.accepted - self.missed[it.pid] for it in self.running())
 
-        if not master.poll(is_delivered, self.limit(TIMEOUT)):
-            raise master.TimedOut
+        if not master_waits.poll(is_delivered, self.limit(TIMEOUT)):
+            raise master_errors.TimedOut
 
-    def log_length(self, server: master.Server) -> int:
+    def log_length(self, server: master_servers.Server) -> int:
         probe = server.connection("probe", self.deadline)
         probe.send(b"status\n", self.deadline)
         return int(re.search(rb" texts=(\d+)", probe.line(self.deadline))[1])
 
 
 def run_master(arguments: list[str]) -> int:
-    master.CRASH_LIMIT = TIMEOUT
-    master.labs_module().LABS["chat"] = UntimedMaster
+    master_base.CRASH_LIMIT = TIMEOUT
+    master_base.labs_module().LABS["chat"] = UntimedMaster
     os.environ["CHATROOM_SUSPICION"] = str(TIMEOUT * 1000)
-    return master.main([*arguments, "--lab", "chat", "--start-limit", str(TIMEOUT)])
+    return master_main.main([*arguments, "--lab", "chat", "--start-limit", str(TIMEOUT)])
 
 
 def run_grader(arguments: list[str]) -> int:
     # Each script has a master of its own, which would pay for this import too.
-    import grading
+    from chatroom_lab import grader_case, grader_main
 
-    class UntimedCase(grading.Case):
+    class UntimedCase(grader_case.Case):
         def command(self) -> list[str]:
             python, _, *options = super().command()
             return [python, __file__, AS_MASTER, *options]
 
-    grading.Case = UntimedCase
-    return grading.main(arguments)
+    grader_main.Case = UntimedCase
+    return grader_main.main(arguments)
 
 
 if __name__ == "__main__":
