@@ -12,7 +12,7 @@ pub(crate) use connection_slots::SlotRequest;
 pub(crate) use wait_list::Wait;
 
 use crate::config::{CLIENT_MEMORY, Limits};
-use crate::error_code::ErrorCode;
+use crate::error_code::{Cause, ErrorCode};
 use crate::event::{CloseReason, NodeEvent};
 use crate::frame::Framer;
 use crate::outputs::Outputs;
@@ -602,10 +602,10 @@ impl Clients {
         let wants_error_codes = self
             .get_mut(conn)
             .is_some_and(|client| client.wants_error_codes);
-        let (code, space) = if wants_error_codes {
-            (code.name(), " ")
+        let (code, space, reason) = if wants_error_codes {
+            (code.name(), " ", reason)
         } else {
-            ("", "")
+            ("", "", Cause::split(reason).0)
         };
         // The reason may quote the client's input, and must remain a single line.
         let reason = reason.replace('\n', " ");

@@ -1,5 +1,7 @@
 //! Machine-readable codes in error replies.
 
+use alloc::string::String;
+
 /// The machine-readable reason why a command failed. A client opts in with the command `codes`, and
 /// then receives `error CODE SENTENCE` instead of `error SENTENCE`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -57,5 +59,44 @@ impl ErrorCode {
         let (word, sentence) = text.split_once(' ')?;
         let code = Self::ALL.iter().find(|code| code.name() == word)?;
         Some((*code, sentence))
+    }
+}
+
+/// Tells apart errors that share a code, where a client must handle them differently. A client that
+/// has sent `codes` receives `error CODE SENTENCE [CAUSE]`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cause {
+    /// With `full`: one server lacks disk space, and has refused without consulting the log. Unlike
+    /// a refusal by the quota, this says nothing about earlier attempts.
+    LowDisk,
+    /// With `expired`: the request's session is gone, rather than a lease or revision that it names.
+    NoSession,
+    /// With an entity's `pending`: the call is a query, so its attempt has left nothing behind.
+    QueryRetried,
+}
+
+impl Cause {
+    const ALL: [Self; 3] = [Self::LowDisk, Self::NoSession, Self::QueryRetried];
+
+    const fn suffix(self) -> &'static str {
+        match self {
+            Self::LowDisk => " [low-disk]",
+            Self::NoSession => " [no-session]",
+            Self::QueryRetried => " [query-retried]",
+        }
+    }
+
+    /// Returns `SENTENCE [CAUSE]`.
+    #[must_use]
+    pub fn append_to(self, sentence: &str) -> String {
+        [sentence, self.suffix()].concat()
+    }
+
+    /// Splits a reason into its sentence and its cause, if it has one.
+    #[must_use]
+    pub fn split(reason: &str) -> (&str, Option<Self>) {
+        let split = |cause: Self| Some((reason.strip_suffix(cause.suffix())?, Some(cause)));
+        let found = Self::ALL.into_iter().find_map(split);
+        found.unwrap_or((reason, None))
     }
 }

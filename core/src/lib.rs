@@ -164,7 +164,7 @@ mod wire;
 
 pub use config::*;
 pub use counters::{ClientUsage, Counters, Gauges, NamedGauge, ProtocolGauge, Session};
-pub use error_code::ErrorCode;
+pub use error_code::{Cause, ErrorCode};
 pub use event::{CloseReason, NoEvent, NodeEvent};
 pub use node::{LINKS, MASTERS, Node};
 #[doc(hidden)]

@@ -8,6 +8,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_machine::Conn;
 use chatroom_replica::numbers::push_number_text;
+use chatroom_replica::sessions::with_cause;
 use chatroom_replica::state_machine::StateMachine;
 
 /// How replies to clients are delimited.
@@ -99,7 +100,7 @@ impl Framing {
     /// Sends a reply to a client. A client that sends frames always receives a frame.
     pub(crate) fn reply<S: StateMachine>(self, cx: &mut Cx<'_>, client: Conn, text: &str) {
         if let Some(reason) = text.strip_prefix("error ") {
-            cx.refuse_with(client, S::error_code(reason), reason);
+            cx.refuse_with(client, S::error_code(reason), &with_cause(reason));
         } else if cx.is_framed(client) {
             send_frame(cx, client, &S::frame(text));
         } else if self == Self::Lines && text == "ok" {

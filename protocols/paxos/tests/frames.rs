@@ -103,6 +103,16 @@ fn errors_have_codes_in_the_order_of_the_replies() {
 }
 
 #[test]
+fn only_a_client_that_asks_for_codes_is_told_the_cause() {
+    let sentence =
+        "no session 9: use session to open a new one; unanswered commands may have taken effect";
+    let plain = format!("error {sentence}");
+    assert_eq!(read(&[b"@9 1 put a 2"]), [plain.as_bytes()]);
+    let coded = format!("error expired {sentence} [no-session]");
+    assert_eq!(read(&[b"codes", b"@9 1 put a 2"])[1], coded.as_bytes());
+}
+
+#[test]
 fn invalid_frame_closes_the_connection() {
     assert_eq!(replies(b"6-statusget a\n", 100), None);
     assert_eq!(replies(b"6-status1234567890123456789-", 100), None);

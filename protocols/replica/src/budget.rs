@@ -19,9 +19,10 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_consensus::Credit;
+use chatroom_core::Cause;
 use chatroom_machine::{Duration, Instant};
 
-/// The reason with which a write is refused, or has to wait. Clients look for "low on disk space".
+/// The reason with which a write is refused, or has to wait.
 pub const LOW_DISK: &str =
     "the servers are low on disk space: delete data, or free as much as `chatroom status` says";
 /// About how many bytes the files of a log need for each sync, beyond its records.
@@ -459,7 +460,8 @@ impl Budget {
 /// codes know it by that beginning.
 #[must_use]
 pub fn refusal_for_disk(full: &str) -> String {
-    format!("{full}. The quota is not the cause; {LOW_DISK}")
+    // Clients of 0.1.6 know no causes, and look for "low on disk space".
+    Cause::LowDisk.append_to(&format!("{full}. The quota is not the cause; {LOW_DISK}"))
 }
 
 #[cfg(test)]

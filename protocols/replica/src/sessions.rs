@@ -5,6 +5,7 @@ mod table;
 
 pub use table::{
     Admission, Capacity, NO_SESSION, RequestId, Session, SessionTable, no_session, superseded,
+    with_cause,
 };
 
 use crate::budget::WriteSize;

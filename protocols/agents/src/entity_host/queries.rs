@@ -34,8 +34,8 @@ use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use backoff::Backoff;
+use chatroom_core::Cause;
 use chatroom_entity_protocol::read::{Data, Read};
-use chatroom_entity_protocol::reply::QUERY_RETRIES;
 use chatroom_entity_protocol::{
     Assignment, Code, Effect, Failure, Operation, Outcome, Report, Task, TaskId,
 };
@@ -328,7 +328,11 @@ impl Queries {
             // connection, and so lose its other queries.
             let waiter = &open.call.waiter;
             let failure = match self.table.of_client(waiter.client).next() {
-                Some(_) => Failure::new(Code::Pending, format!("{QUERY_RETRIES}{reason}")),
+                Some(_) => {
+                    // Clients of 0.1.6 know no causes, and look for these first words.
+                    let sentence = format!("the query is retried: {reason}");
+                    Failure::new(Code::Pending, Cause::QueryRetried.append_to(&sentence))
+                }
                 None => Failure::new(Code::Unavailable, reason),
             };
             connections.fail(cx, waiter, &failure);

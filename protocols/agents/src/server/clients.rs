@@ -28,6 +28,7 @@ use alloc::vec::Vec;
 use chatroom_core::ErrorCode;
 use chatroom_machine::Conn;
 use chatroom_replica::framing;
+use chatroom_replica::sessions::with_cause;
 
 /// The prefix of the line that announces how many lines a reply has.
 const LINE_COUNT: &str = "@lines ";
@@ -194,7 +195,7 @@ impl Clients<'_> {
                 Reply::Text(None) | Reply::OneWay => continue,
                 Reply::Error(code, reason) | Reply::AgentError { code, reason } => {
                     send(cx, &mut lines);
-                    cx.refuse_with(client, *code, reason);
+                    cx.refuse_with(client, *code, &with_cause(reason));
                     continue;
                 }
             };

@@ -2,13 +2,17 @@
 //! last request of each session, the reply to that request, and the order of eviction.
 
 use crate::numbers::number;
+use alloc::borrow::Cow;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
+use chatroom_core::Cause;
 use core::cmp::Ordering;
 
 /// The prefix of the error message for an unknown or evicted session. Clients match it.
 pub const NO_SESSION: &str = "no session ";
+const NO_SESSION_ADVICE: &str =
+    ": use session to open a new one; unanswered commands may have taken effect";
 /// Replies of up to this many bytes are limited only by the number of sessions, so that releases
 /// which word an error differently still evict the same sessions.
 const SHORT_REPLY: usize = 256;
@@ -38,13 +42,21 @@ pub fn superseded(number: u64, last: u64) -> String {
     format!("error command {number} is older than the last one, {last}")
 }
 
-/// Returns the reply to a request in an unknown or evicted session.
+/// Returns the reply to a request in an unknown or evicted session. Its wording is fixed, because
+/// the logged checksums of an agent's outputs can cover it.
 #[must_use]
 pub fn no_session(id: u64) -> String {
-    format!(
-        "error {NO_SESSION}{id}: use session to open a new one; unanswered commands may have \
-         taken effect"
-    )
+    format!("error {NO_SESSION}{id}{NO_SESSION_ADVICE}")
+}
+
+/// Returns the reason of a replica's error as clients get it. That of [`no_session`] gains its cause.
+#[must_use]
+pub fn with_cause(reason: &str) -> Cow<'_, str> {
+    if reason.starts_with(NO_SESSION) && reason.ends_with(NO_SESSION_ADVICE) {
+        Cause::NoSession.append_to(reason).into()
+    } else {
+        reason.into()
+    }
 }
 
 /// The limits beyond which the least recently used sessions are evicted.

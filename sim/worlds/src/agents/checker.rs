@@ -103,10 +103,11 @@ struct Announced {
     sender: Address,
 }
 
-/// Returns an error reply as its agent wrote it, before the server added a code.
+/// Returns an error reply as its agent wrote it, before the server added a code and a cause.
 fn without_code(line: &[u8]) -> Option<Vec<u8>> {
     let (_, reason) = ErrorCode::split(str::from_utf8(line).ok()?.strip_prefix("error ")?)?;
-    Some(format!("error {reason}").into())
+    let (sentence, _) = chatroom_core::Cause::split(reason);
+    Some(format!("error {sentence}").into())
 }
 
 impl Connection {

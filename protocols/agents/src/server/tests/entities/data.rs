@@ -234,7 +234,7 @@ fn the_pause_of_a_query_doubles_and_its_client_stays_while_it_has_others() {
         assert_eq!(grid.news_within(client, pause - 30), [""; 0]);
         assert_eq!(
             grid.news_within(client, 60),
-            ["q|pending|the query is retried: later"]
+            ["q|pending|the query is retried: later [query-retried]"]
         );
     }
 }
