@@ -93,8 +93,8 @@ enum Action {
         /// (everything except crashing a server, tracing, and changing members or agents) or admin
         /// (everything).
         ///
-        /// `speak` is the former name of `write`. It is still the name inside certificates and in
-        /// servers' error replies, so that servers of earlier releases accept the certificate.
+        /// `speak` means `write`. It is that role's name inside certificates and in servers' error
+        /// replies.
         #[arg(value_parser = ROLES)]
         role: String,
         #[command(flatten)]

@@ -7,6 +7,7 @@ mod step;
 
 use super::connection::{Dialler, Stream, Tls};
 use super::servers::{address, connect_by, resolve_grid};
+use chatroom_client::check_version;
 use chatroom_host::failure::Failure;
 use chatroom_host::output::print_line;
 use chatroom_serve::{ClientAddresses, GridCommand, GridFile};
@@ -225,8 +226,6 @@ struct Operator {
     resets: String,
     /// Those for `--add-type` and `--delete-type`.
     types: String,
-    /// Whether requests state the number of servers, which earlier releases do not understand.
-    states_size: bool,
     dialler: Dialler,
     servers: Vec<SocketAddr>,
     connection: Option<BufReader<Stream>>,
@@ -268,7 +267,6 @@ impl Operator {
         Ok(Self {
             resets: wants("reset", &target.reset),
             types,
-            states_size: true,
             file,
             dialler,
             servers,
@@ -315,10 +313,11 @@ impl Operator {
         let mut server = BufReader::new(stream);
         let status = limited.and_then(|()| exchange(&mut server, "codes\n"));
         let status = status.and_then(|_| exchange(&mut server, "status\n"));
-        if status
-            .map_err(|error| connection_lost(&error))?
-            .contains(" table=")
-        {
+        let status = status.map_err(|error| connection_lost(&error))?;
+        check_version(&status).map_err(|error| {
+            Failure::denied(error.message, "use the program that the servers run")
+        })?;
+        if status.contains(" table=") {
             Ok(server)
         } else {
             Err(Failure::denied(
@@ -357,39 +356,18 @@ impl Operator {
 
     /// Returns the request lines that describe the desired grid.
     fn orders(&self) -> String {
-        let size = self
-            .states_size
-            .then(|| format!("@grid want servers {}\n", self.file.servers()));
-        size.unwrap_or_default() + &self.file.orders() + &self.types + &self.resets
+        let size = format!("@grid want servers {}\n", self.file.servers());
+        size + &self.file.orders() + &self.types + &self.resets
     }
 
     /// Returns the version of the grid's configuration, and the steps that lead from it to the
     /// file's agents.
     fn plan(&mut self) -> Result<(u64, Vec<Step>), Failure> {
-        let typed = self.orders() + "@grid want typed-steps\n@grid plan\n";
-        let version =
-            |reply: &[String]| numbers(reply, "plan").first().copied().unwrap_or_default();
-        match self.request_with_retries(&typed) {
-            Ok(reply) => Ok((version(&reply), step::parse(&reply[1..])?)),
-            // An old server knows no typed steps. Any other mistake is reported again.
-            Err(RequestError::Permanent(_)) => {
-                let reply = self.plan_of_old_server()?;
-                Ok((version(&reply), step::parse_old(&reply[1..])))
-            }
-            Err(RequestError::Transient(failure)) => Err(failure),
-        }
-    }
-
-    fn plan_of_old_server(&mut self) -> Result<Vec<String>, Failure> {
-        let reply = self.request_with_retries(&(self.orders() + "@grid plan\n"));
-        match reply.map_err(RequestError::into_failure) {
-            // A server that supports only format 0 quotes the item that it does not know.
-            Err(failure) if self.states_size && failure.message().starts_with("\"servers ") => {
-                self.states_size = false;
-                self.plan_of_old_server()
-            }
-            reply => reply,
-        }
+        let lines = self.orders() + "@grid want typed-steps\n@grid plan\n";
+        let reply = self.request_with_retries(&lines);
+        let reply = reply.map_err(RequestError::into_failure)?;
+        let version = numbers(&reply, "plan").first().copied().unwrap_or_default();
+        Ok((version, step::parse(&reply[1..])?))
     }
 
     /// Starts the change if the grid's configuration is still at version `from`. Returns the new

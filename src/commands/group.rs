@@ -31,12 +31,7 @@ impl Member {
 
     /// Returns why the server is not ready, as it says itself.
     fn unready(&self) -> Option<String> {
-        let lacks_quorum = || {
-            // Servers of the first 0.1.0 release have no field `unready`.
-            let decides = self.field("quorum") != Some("false") || self.field("leader").is_some();
-            (!decides).then_some("no quorum")
-        };
-        let reason = self.field("unready").or_else(lacks_quorum)?;
+        let reason = self.field("unready")?;
         Some(format!("not ready: {}", unescaped(reason)))
     }
 
@@ -398,20 +393,14 @@ id  address          role           sees  newest link  slots behind  certificate
             assert_eq!(group.is_complete(), problem.is_none());
             problem
         };
-        let new = "id=0 role=follower leader=1 quorum=true";
-        assert_eq!(says(new), None);
+        let ready = "id=0 role=follower leader=1 quorum=true";
+        assert_eq!(says(ready), None);
         assert_eq!(
-            says(&format!("{new} unready=no%20leader%20is%20known:%20100%25")),
+            says(&format!(
+                "{ready} unready=no%20leader%20is%20known:%20100%25"
+            )),
             Some("not ready: no leader is known: 100%".into())
         );
-        // A server of the first 0.1.0 release, which may follow a leader without a majority of its
-        // own.
-        let old = "id=0 role=follower quorum=false leader=";
-        assert_eq!(
-            says(&format!("{old}-")),
-            Some("not ready: no quorum".into())
-        );
-        assert_eq!(says(&format!("{old}1")), None);
     }
 
     #[test]

@@ -306,12 +306,7 @@ impl WriteOptions {
         condition: Condition<'_>,
         value: &[u8],
     ) -> Result<bool, Stop> {
-        // The first 0.1.0 release has no transactions.
-        let is_plain = self.ttl.is_none() && self.if_revision.is_none() && !self.print_revision;
         let mut txn = match condition {
-            Condition::Any if is_plain => return Ok(store.put(key, value).map(|()| true)?),
-            Condition::Absent if is_plain => return Ok(store.create(key, value)?),
-            Condition::Equal(old) if is_plain => return Ok(store.cas(key, old, value)?),
             Condition::Any => Txn::new(),
             Condition::Absent => Txn::new().if_absent(key),
             Condition::Equal(old) => Txn::new().if_equal(key, old),

@@ -8,7 +8,7 @@ use crate::people::input::{self, InvalidLine};
 use chatroom_chat::ErrorCode;
 use chatroom_host::failure::Failure;
 use chatroom_host::output::{print, print_line};
-use chatroom_rooms::{Message, Name, Room, Text, Time, Verb, is_too_long};
+use chatroom_rooms::{Message, Name, Room, Text, Time, Verb};
 use clap::Args;
 use std::io::{BufRead, BufReader, ErrorKind, IsTerminal, Write, stdout};
 use std::net::SocketAddr;
@@ -89,8 +89,6 @@ const BUFFER: usize = 64 << 10;
 struct Client {
     reads: BufReader<Stream>,
     server: SocketAddr,
-    /// Whether the server's errors have codes.
-    has_error_codes: bool,
 }
 
 impl Client {
@@ -98,39 +96,29 @@ impl Client {
         let (dialler, addresses) = servers.resolve()?;
         let (stream, server) = connect_by(&dialler, &addresses)?;
         let reads = BufReader::with_capacity(BUFFER, stream);
-        let mut client = Self {
-            reads,
-            server,
-            has_error_codes: false,
-        };
-        // A server of an earlier release answers the first line with an error.
+        let mut client = Self { reads, server };
         client.send("codes\nalive\n")?;
         let mut answer = client.read_line()?;
+        // A server that was written for the lab may ignore `codes`, or answer with an error.
         if !answer.starts_with(b"alive ") {
-            client.has_error_codes = answer == b"codes";
             answer = client.read_line()?;
         }
         if answer.starts_with(b"alive ") {
             Ok(client)
         } else {
-            Err(client.refusal(&answer))
+            Err(Self::refusal(&answer))
         }
     }
 
-    /// Returns the code and the reason of an answer that is an error. Without codes, only messages
-    /// that are too long are recognised.
-    fn error(&self, answer: &[u8]) -> Option<(ErrorCode, String)> {
+    /// Returns the code and the reason of an answer that is an error.
+    fn error(answer: &[u8]) -> Option<(ErrorCode, String)> {
         let error = String::from_utf8_lossy(answer.strip_prefix(b"error ")?);
-        let (code, why) = match ErrorCode::split(&error) {
-            Some(split) if self.has_error_codes => split,
-            _ if is_too_long(&error) => (ErrorCode::TooLong, &*error),
-            _ => (ErrorCode::Rejected, &*error),
-        };
+        let (code, why) = ErrorCode::split(&error).unwrap_or((ErrorCode::Rejected, &error));
         Some((code, escape_untrusted(why)))
     }
 
-    fn refusal(&self, answer: &[u8]) -> Failure {
-        let (code, why) = self.error(answer).unwrap_or_else(|| {
+    fn refusal(answer: &[u8]) -> Failure {
+        let (code, why) = Self::error(answer).unwrap_or_else(|| {
             let answer = escape_untrusted(&String::from_utf8_lossy(answer));
             (ErrorCode::Invalid, answer)
         });
@@ -243,12 +231,12 @@ impl Say {
             // The reply to `alive` confirms that the message was accepted.
             server.send(&format!("broadcast {text}\nalive\n"))?;
             let mut answer = server.read_line()?;
-            if let Some((ErrorCode::TooLong, why)) = server.error(&answer) {
+            if let Some((ErrorCode::TooLong, why)) = Client::error(&answer) {
                 refused.get_or_insert(format!("the server refused the message: {why}"));
                 answer = server.read_line()?;
             }
             if !answer.starts_with(b"alive ") {
-                return Err(server.refusal(&answer));
+                return Err(Client::refusal(&answer));
             }
         }
         Ok(refused)
@@ -268,7 +256,7 @@ impl Watch {
         while left != Some(0) {
             let line = server.read_line()?;
             if line.starts_with(b"error ") {
-                return Err(server.refusal(&line));
+                return Err(Client::refusal(&line));
             }
             let text = line.strip_prefix(b"delivered ");
             if text.is_some() {
@@ -315,7 +303,7 @@ impl Get {
         server.send("get\n")?;
         let answer = server.read_line()?;
         let Some(log) = answer.strip_prefix(b"messages ") else {
-            return Err(server.refusal(&answer));
+            return Err(Client::refusal(&answer));
         };
         if stdout().is_terminal() {
             print_line(escape_untrusted(&String::from_utf8_lossy(log)))?;

@@ -54,6 +54,27 @@ impl Service {
     }
 }
 
+/// Converts an `error` reply to an `Err`, and returns any other reply unchanged.
+pub(crate) fn accept(reply: Vec<u8>) -> Result<Vec<u8>, Error> {
+    match reply.strip_prefix(b"error ") {
+        Some(why) => Err(Error::parse(&String::from_utf8_lossy(why))),
+        None => Ok(reply),
+    }
+}
+
+/// Refuses a server whose reply to `status` shows that it is too old for this client.
+pub fn check_version(status: &str) -> Result<(), Error> {
+    let mut fields = status.split(' ');
+    let patch = fields.find_map(|field| field.strip_prefix("version=0.1.")?.parse::<u32>().ok());
+    match patch {
+        Some(patch @ ..6) => {
+            let message = format!("the server runs version 0.1.{patch}: expected 0.1.6 or later");
+            Err(Error::new(ErrorCode::Invalid, message))
+        }
+        _ => Ok(()),
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct Connection {
     stream: Stream,
@@ -61,16 +82,11 @@ pub(crate) struct Connection {
     pub(crate) service: Service,
     /// The replies that the server owes to pipelined requests, in order.
     pub(crate) expected: VecDeque<Expected>,
-    /// Each of these is true until the server turns out to lack the feature.
+    /// True until an agent's server refuses to open a session, as it does for the role `read`.
     pub(crate) has_sessions: bool,
-    pub(crate) has_long_watches: bool,
-    pub(crate) has_subscriptions: bool,
     /// Whether the latest reply came from a subscription, so that more follow.
     pub(crate) is_subscribed: bool,
-    has_codes: bool,
-    /// Whether the server announces a reply of several lines with `@lines COUNT`.
-    counts_lines: bool,
-    /// What has arrived of such a reply, and how many lines are missing.
+    /// What has arrived of an agent's reply of several lines, and how many lines are missing.
     lines: Vec<u8>,
     lines_left: usize,
     /// Received bytes that are not parsed yet. The first `searched` of them contain no newline.
@@ -98,11 +114,7 @@ impl Connection {
             service: service.clone(),
             expected: VecDeque::new(),
             has_sessions: true,
-            has_long_watches: true,
-            has_subscriptions: true,
             is_subscribed: false,
-            has_codes: false,
-            counts_lines: false,
             lines: Vec::new(),
             lines_left: 0,
             input: Vec::new(),
@@ -132,23 +144,17 @@ impl Connection {
             }
             error
         })?;
-        new.has_codes = first == b"codes";
-        // The first 0.1.0 release does not support `codes`.
-        if !new.has_codes && !first.starts_with(b"error ") {
+        // After an error, the server either closes the connection or says which version it runs.
+        if first != b"codes" && !first.starts_with(b"error ") {
             return Err(Error::unexpected(&first));
         }
-        new.read_status().map_err(|error| {
-            if error.code == ErrorCode::Rejected {
-                // A server without error codes answers like this when it has no free connection
-                // slot.
-                Error::new(ErrorCode::Unavailable, error.message)
-            } else {
-                error
+        new.read_status()?;
+        if is_agent {
+            let confirmation = new.reply()?;
+            if confirmation != b"lines" {
+                return Err(Error::unexpected(&confirmation));
             }
-        })?;
-        // Earlier releases answer with an error.
-        new.counts_lines = is_agent && new.receive()? == b"lines";
-        new.has_sessions = !is_agent || new.counts_lines;
+        }
         new.greeting = began.elapsed();
         Ok(new)
     }
@@ -161,8 +167,6 @@ impl Connection {
 
     /// Asks again whether the server leads.
     pub(crate) fn check(&mut self, deadline: Instant) -> Result<(), Error> {
-        // The grid may have been upgraded meanwhile.
-        self.has_sessions |= self.counts_lines;
         self.send(&self.request("status"), deadline)?;
         self.read_status()
     }
@@ -170,6 +174,7 @@ impl Connection {
     fn read_status(&mut self) -> Result<(), Error> {
         let reply = self.reply()?;
         let status = String::from_utf8_lossy(&reply);
+        check_version(&status)?;
         let field = |name| status.split(' ').find_map(|field| field.strip_prefix(name));
         self.leads = match (self.service.agent(), field("leads=")) {
             _ if !status.starts_with("status ") => return Err(Error::unexpected(&reply)),
@@ -211,21 +216,12 @@ impl Connection {
 
     /// Returns the next reply. An `error` reply becomes an `Err`.
     pub(crate) fn reply(&mut self) -> Result<Vec<u8>, Error> {
-        let reply = self.receive()?;
-        self.accept(reply)
+        accept(self.receive()?)
     }
 
-    /// Converts an `error` reply to an `Err`, and returns any other reply unchanged.
-    pub(crate) fn accept(&self, reply: Vec<u8>) -> Result<Vec<u8>, Error> {
-        match reply.strip_prefix(b"error ") {
-            Some(why) => Err(Error::parse(&String::from_utf8_lossy(why), self.has_codes)),
-            None => Ok(reply),
-        }
-    }
-
-    /// Returns the next reply with all of its lines, if it has arrived. If the server does not
-    /// announce the number of lines, fails when more input follows the first line.
+    /// Returns the next reply with all of its lines, if it has arrived.
     pub(crate) fn take_whole(&mut self) -> Result<Option<Vec<u8>>, Error> {
+        let counts_lines = matches!(self.service, Service::Agent(_));
         while let Some(line) = self.take_reply()? {
             if self.lines_left > 0 {
                 self.lines.extend(line);
@@ -237,18 +233,13 @@ impl Connection {
                 if self.lines.len() > MAX_REPLY {
                     return Err(Error::unexpected(&self.lines));
                 }
-            } else if let Some(count) = line.strip_prefix(b"@lines ").filter(|_| self.counts_lines)
-            {
+            } else if let Some(count) = line.strip_prefix(b"@lines ").filter(|_| counts_lines) {
                 self.lines_left = number(count).ok_or_else(|| Error::unexpected(&line))?;
                 if self.lines_left == 0 {
                     return Ok(Some(Vec::new()));
                 }
-            } else if self.counts_lines || self.service.is_framed() || self.input.is_empty() {
-                return Ok(Some(line));
             } else {
-                let message =
-                    "the reply has several lines, and the server's release does not say how many";
-                return Err(Error::new(ErrorCode::Uncertain, message));
+                return Ok(Some(line));
             }
         }
         Ok(None)

@@ -95,9 +95,6 @@ impl Entities {
     /// Returns a client that makes calls on behalf of a user whom your program has authenticated.
     /// It shares this client's connection. Handlers receive `caller`, which has the same limits as
     /// an entity key; an empty string means no caller. Idempotency keys are scoped to the caller.
-    ///
-    /// A call with a caller waits until all servers run at least version 0.1.1, because older
-    /// servers ignore the caller.
     #[must_use]
     pub fn with_caller(&self, caller: &str) -> Self {
         Self {
@@ -240,15 +237,7 @@ impl Entities {
     ) -> Result<String, Error> {
         let limit = self.config.timeout + position.map_or(Duration::ZERO, |_| EVENTS_WAIT);
         let request = Request::events_from(entity_type, key, position)?;
-        match self.threads.ask(request, limit) {
-            // Some server has a release that knows only numbers.
-            Err(error) if error.code == Code::Invalid => {
-                let after = position.map(|position| position.number);
-                self.threads
-                    .ask(Request::events(entity_type, key, after)?, limit)
-            }
-            reply => reply,
-        }
+        self.threads.ask(request, limit)
     }
 
     /// Returns the names of all entity types.

@@ -1,23 +1,24 @@
 //! Why a call failed.
 
-use chatroom_core::ErrorCode;
+use chatroom_core::{Cause, ErrorCode};
 use chatroom_tls::rustls;
 use std::fmt;
 use std::io::{self, ErrorKind};
 
-/// The protocol's fixed token, followed by an id, with which the error for a lost session begins.
-const NO_SESSION: &str = "no session ";
+/// Servers of 0.1.6 name no causes, so their sentences stand for them. Nothing else in this crate
+/// reads an error's text.
+const SENTENCES_OF_0_1_6: [(&str, Cause); 3] = [
+    ("the query is retried: ", Cause::QueryRetried),
+    ("the servers are low on disk space", Cause::LowDisk),
+    (": use session to open a new one;", Cause::NoSession),
+];
 
-/// Translates the sentences of the first release, whose servers send no codes. They no longer
-/// change, and this is the only place that reads them.
-fn code_of_old_server(sentence: &str) -> ErrorCode {
-    if sentence.starts_with("no session") {
-        ErrorCode::Expired
-    } else if sentence.starts_with("no quorum") || sentence.starts_with("the reply is lost") {
-        ErrorCode::Uncertain
-    } else {
-        ErrorCode::Rejected
-    }
+/// Splits the reason in an error reply into its sentence and its cause.
+pub(crate) fn split_cause(reason: &str) -> (&str, Option<Cause>) {
+    let (sentence, cause) = Cause::split(reason);
+    let mut known = SENTENCES_OF_0_1_6.into_iter();
+    let implied = || known.find_map(|(words, cause)| sentence.contains(words).then_some(cause));
+    (sentence, cause.or_else(implied))
 }
 
 /// Why a call failed. The call had no effect, unless the code is [`ErrorCode::Uncertain`], or an
@@ -29,21 +30,27 @@ pub struct Error {
     pub code: ErrorCode,
     /// A human-readable description. It may quote a server.
     pub message: String,
+    cause: Option<Cause>,
 }
 
 impl Error {
     pub(crate) fn new(code: ErrorCode, message: impl fmt::Display) -> Self {
         let message = message.to_string();
-        Self { code, message }
+        Self {
+            code,
+            message,
+            cause: None,
+        }
     }
 
     /// Parses what follows `error` in a reply. An agent's own reply need not have a code.
-    pub(crate) fn parse(text: &str, has_codes: bool) -> Self {
-        if !has_codes {
-            return Self::new(code_of_old_server(text), text);
+    pub(crate) fn parse(text: &str) -> Self {
+        let (code, reason) = ErrorCode::split(text).unwrap_or((ErrorCode::Rejected, text));
+        let (sentence, cause) = split_cause(reason);
+        Self {
+            cause,
+            ..Self::new(code, sentence)
         }
-        let (code, message) = ErrorCode::split(text).unwrap_or((ErrorCode::Rejected, text));
-        Self::new(code, message)
     }
 
     /// Creates the error for a reply that is not valid for the command that was sent.
@@ -58,10 +65,9 @@ impl Error {
         Self::new(ErrorCode::Uncertain, self.message)
     }
 
-    /// Returns whether the servers no longer have this session. A lease expires with the same code.
-    pub(crate) fn is_loss_of(&self, session: u64) -> bool {
-        self.code == ErrorCode::Expired
-            && self.message.starts_with(&format!("{NO_SESSION}{session}"))
+    /// Returns whether the servers no longer have the request's session.
+    pub(crate) fn is_session_lost(&self) -> bool {
+        self.code == ErrorCode::Expired && self.cause == Some(Cause::NoSession)
     }
 
     /// Returns whether each server decides on this error by itself, so that another server may have
@@ -76,12 +82,7 @@ impl Error {
     /// Returns whether a server has refused for lack of disk space, without asking the log. The quota
     /// has the same code.
     pub(crate) fn is_low_disk(&self) -> bool {
-        self.code == ErrorCode::Full && self.message.contains("low on disk space")
-    }
-
-    /// Returns whether the cause may be a server of an earlier release, which lacks the command.
-    pub(crate) const fn may_be_unsupported(&self) -> bool {
-        matches!(self.code, ErrorCode::Invalid | ErrorCode::Rejected)
+        self.code == ErrorCode::Full && self.cause == Some(Cause::LowDisk)
     }
 
     /// Returns whether another attempt may succeed.

@@ -60,13 +60,12 @@ pub use chat::{Chat, Event, Events};
 pub use chatroom_core::ErrorCode;
 pub use config::Config;
 pub use error::Error;
-#[doc(hidden)]
-pub use frames::Frames;
 pub use lock::Lock;
 pub use store::{Lease, Pair, Scan, Stat, Store};
-// For the subcommands of `chatroom` that speak the protocol themselves.
-#[doc(hidden)]
-pub use stream::Stream;
 pub use tls::Tls;
 pub use txn::Txn;
 pub use watch::{Change, Watch};
+
+// For the subcommands of `chatroom` that speak the protocol themselves.
+#[doc(hidden)]
+pub use {connection::check_version, frames::Frames, stream::Stream};

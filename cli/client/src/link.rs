@@ -1,6 +1,6 @@
 //! Server selection, failover and retries.
 
-use crate::connection::{Connection, Service};
+use crate::connection::{Connection, Service, accept};
 use crate::{Config, Error, ErrorCode};
 use std::collections::BTreeMap;
 use std::thread::sleep;
@@ -132,7 +132,7 @@ impl Link {
             };
             let sent = connection.send(request, deadline).map_err(Error::from);
             let received = sent.and_then(|()| connection.receive());
-            let reply = connection.accept(received.map_err(Error::in_doubt)?);
+            let reply = accept(received.map_err(Error::in_doubt)?);
             reply.map_err(|error| {
                 if error.is_transient() && policy == Retry::Never {
                     // `unavailable` may be the reply to the `alive` after a broadcast that was
@@ -179,8 +179,7 @@ impl Link {
                 Ok(Err(error)) => {
                     // A chat request has two lines, and the next call would get the second reply.
                     self.connection.take_if(|_| self.service == Service::Chat);
-                    let is_open = error.is_low_disk() && call.is_in_doubt;
-                    return Err(if is_open { error.in_doubt() } else { error });
+                    return Err(error);
                 }
                 Err(error) => error,
             };

@@ -21,7 +21,7 @@ const LINGER: Duration = Duration::from_millis(2);
 pub(crate) struct Pipeline {
     shared: Arc<Mutex<Shared>>,
     config: Config,
-    pub(crate) service: Service,
+    service: Service,
     /// The address that `server` returned last.
     server: String,
 }
@@ -56,10 +56,6 @@ impl Pipeline {
         Link::new(self.config.clone(), self.service.clone()).for_watcher()
     }
 
-    pub(crate) fn call(&self) -> Call {
-        Call::new(self.config.timeout, Duration::ZERO)
-    }
-
     /// Connects if necessary, and returns the server's address.
     pub(crate) fn server(&mut self) -> Result<&str, Error> {
         let address = self.ask(Kind::Connect, Vec::new())?;
@@ -67,12 +63,9 @@ impl Pipeline {
         Ok(&self.server)
     }
 
-    /// Makes a call that consists of one request.
+    /// Makes a call.
     pub(crate) fn ask(&self, kind: Kind, command: Vec<u8>) -> Outcome {
-        self.ask_in(&mut self.call(), kind, command)
-    }
-
-    pub(crate) fn ask_in(&self, call: &mut Call, kind: Kind, command: Vec<u8>) -> Outcome {
+        let call = &mut Call::new(self.config.timeout, Duration::ZERO);
         let woken = Arc::new(Condvar::new());
         let mut shared = lock(&self.shared);
         let id = shared.requests.push(kind, command, Arc::clone(&woken));

@@ -4,7 +4,7 @@
 //! number. The servers remember only the last reply of a session. So each write in flight has its
 //! own session, which a later write reuses.
 
-use crate::connection::{Connection, Service};
+use crate::connection::{Connection, Service, accept};
 use crate::words::Words;
 use crate::{Error, ErrorCode};
 use std::collections::BTreeMap;
@@ -27,7 +27,7 @@ pub(crate) enum Kind {
     Connect,
     /// May be executed several times.
     Read,
-    /// Is retried in a session, or treated as `Unrepeatable` if the server has no sessions.
+    /// Is retried in a session, or treated as `Unrepeatable` if the server opens none.
     Write,
     /// Is never retried. It is sent with no other request in flight, because it may get no reply.
     Unrepeatable,
@@ -134,7 +134,7 @@ impl Requests {
     }
 
     /// Returns the bytes to send now, and records in the connection which replies they will get.
-    /// Fails if the oldest request may have taken effect, and this server has no sessions.
+    /// Fails if the oldest request may have taken effect, and this server opens no session.
     pub(crate) fn encode(&mut self, connection: &mut Connection) -> Result<Vec<u8>, Error> {
         if connection.expected.is_empty() {
             // Whatever is marked as in flight was sent on an earlier connection.
@@ -170,7 +170,7 @@ impl Requests {
             if request.kind == Kind::Unrepeatable || !*has_sessions {
                 if index == 0 && expected.is_empty() {
                     if request.is_in_doubt {
-                        let message = "the server has no sessions, in which a retry would be safe";
+                        let message = "the server opens no session, in which a retry would be safe";
                         return Err(Error::new(ErrorCode::Unavailable, message));
                     }
                     self.idle_sessions.extend(request.session.take());
@@ -220,7 +220,7 @@ impl Requests {
         };
         request.in_flight = None;
         let opens_session = matches!(expected, Some(Expected::Session(_)));
-        match connection.accept(reply) {
+        match accept(reply) {
             Err(error) if error.is_transient() => {
                 // An agent may itself reply `unavailable`, so only a session makes a retry safe.
                 let is_unsafe = error.code == ErrorCode::Uncertain || request.session.is_none();
@@ -234,11 +234,7 @@ impl Requests {
                     Err(error) => self.finish(id, Err(error)),
                 }
             }
-            Err(error)
-                if request
-                    .session
-                    .is_some_and(|session| error.is_loss_of(session.id)) =>
-            {
+            Err(error) if request.session.is_some() && error.is_session_lost() => {
                 // The idle ones were used even less recently.
                 self.idle_sessions.clear();
                 request.session = None;
@@ -247,15 +243,7 @@ impl Requests {
                 }
             }
             Err(error) if error.depends_on_server() => self.give_up(id, error),
-            outcome => {
-                // A recreated group of an earlier release may have given the id to another client.
-                let is_rejected =
-                    matches!(&outcome, Err(error) if error.code == ErrorCode::Rejected);
-                request
-                    .session
-                    .take_if(|_| is_rejected && connection.service.agent().is_none());
-                self.finish(id, outcome);
-            }
+            outcome => self.finish(id, outcome),
         }
         Ok(())
     }

@@ -2,11 +2,10 @@
 
 use crate::agent::agent_name;
 use crate::connection::Service;
-use crate::link::Call;
 use crate::pipeline::Pipeline;
 use crate::requests::Kind;
 use crate::words::{Words, command, millis};
-use crate::{Config, Error, ErrorCode, Txn, Watch};
+use crate::{Config, Error, Txn, Watch};
 use std::time::Duration;
 
 /// A key and its value.
@@ -34,9 +33,9 @@ pub struct Stat {
 /// out. A client session deduplicates the retries, so that the write takes effect once.
 ///
 /// # Errors
-/// A call that fails had no effect, unless the code is [`ErrorCode::Uncertain`]. That code means
-/// that a write's outcome is unknown, usually because the call timed out or the session expired
-/// before the reply arrived.
+/// A call that fails had no effect, unless the code is [`Uncertain`](crate::ErrorCode::Uncertain).
+/// That code means that a write's outcome is unknown, usually because the call timed out
+/// or the session expired before the reply arrived.
 #[derive(Clone, Debug)]
 pub struct Store {
     pipeline: Pipeline,
@@ -151,20 +150,13 @@ impl Store {
     /// Applies a transaction's writes atomically if all its conditions hold. Returns whether they
     /// held.
     pub fn txn(&mut self, txn: &Txn) -> Result<bool, Error> {
-        let call = &mut self.pipeline.call();
-        let can_use_leases = !txn.expiring.is_empty() && self.pipeline.service.agent().is_none();
-        match self.apply(call, txn, &[]) {
-            Err(error) if can_use_leases && error.may_be_unsupported() => {
-                self.apply_with_leases(call, txn)
-            }
-            outcome => outcome,
-        }
+        is_done(&self.change(txn.command("txn"))?)
     }
 
     /// Applies a transaction like [`txn`](Self::txn). Returns the revision of its writes, or `None`
     /// if a condition does not hold.
     pub fn commit(&mut self, txn: &Txn) -> Result<Option<u64>, Error> {
-        let reply = self.change(txn.command("commit", &[]))?;
+        let reply = self.change(txn.command("commit"))?;
         let revision = Words::parse(&reply, |words| match words.word() {
             b"revision" => words.number().map(Some),
             b"differs" => Some(None),
@@ -175,9 +167,10 @@ impl Store {
 
     /// Grants a lease whose time to live is `time`, from 100 ms to a day. The lease expires no
     /// earlier than `time` after its last renewal. Calls that use an expired lease fail with
-    /// [`ErrorCode::Expired`].
+    /// [`Expired`](crate::ErrorCode::Expired).
     pub fn lease(&mut self, time: Duration) -> Result<Lease, Error> {
-        self.grant(&mut self.pipeline.call(), time)
+        let reply = self.change(format!("lease {}", millis(time)).into())?;
+        Words::parse(&reply, |words| words.named("lease").map(Lease)).map_err(Error::in_doubt)
     }
 
     /// Sets a key and attaches it to a lease. The key is deleted when the lease expires or is
@@ -252,43 +245,6 @@ impl Store {
 
     fn change(&self, command: Vec<u8>) -> Result<Vec<u8>, Error> {
         self.pipeline.ask(Kind::Write, command)
-    }
-
-    fn grant(&self, call: &mut Call, time: Duration) -> Result<Lease, Error> {
-        let command = format!("lease {}", millis(time));
-        let reply = self.pipeline.ask_in(call, Kind::Write, command.into())?;
-        Words::parse(&reply, |words| words.named("lease").map(Lease)).map_err(Error::in_doubt)
-    }
-
-    fn apply(&self, call: &mut Call, txn: &Txn, leases: &[Lease]) -> Result<bool, Error> {
-        is_done(
-            &self
-                .pipeline
-                .ask_in(call, Kind::Write, txn.command("txn", leases))?,
-        )
-    }
-
-    /// Applies a transaction on servers whose release lacks the command `ttl`, using leases
-    /// instead.
-    fn apply_with_leases(&self, call: &mut Call, txn: &Txn) -> Result<bool, Error> {
-        let leases = txn.expiring.iter().map(|(ttl, _)| self.grant(call, *ttl));
-        let leases = leases.collect::<Result<Vec<_>, _>>().map_err(|mut error| {
-            // A lease without keys has no visible effect, so the outcome is not uncertain.
-            if error.code == ErrorCode::Uncertain {
-                error.code = ErrorCode::Unavailable;
-            }
-            error
-        })?;
-        let outcome = self.apply(call, txn, &leases);
-        if !outcome.clone().unwrap_or_else(|error| error.is_transient()) {
-            // Polling for a lock would pile up leases. If revoking fails, they expire.
-            for Lease(id) in leases {
-                let _ = self
-                    .pipeline
-                    .ask_in(call, Kind::Write, format!("revoke {id}").into());
-            }
-        }
-        outcome
     }
 }
 

@@ -19,8 +19,6 @@ use std::time::Duration;
 pub struct Txn {
     conditions: Vec<u8>,
     writes: Vec<u8>,
-    /// The writes with a time to live, each with its encoded key and value.
-    pub(crate) expiring: Vec<(Duration, Vec<u8>)>,
 }
 
 impl Txn {
@@ -48,14 +46,15 @@ impl Txn {
 
     /// Sets a key that is deleted after `ttl`, from 100 ms to a day, unless it is written again.
     pub fn put_with_ttl(
-        mut self,
+        self,
         key: impl AsRef<[u8]>,
         value: impl AsRef<[u8]>,
         ttl: Duration,
     ) -> Self {
-        self.expiring
-            .push((ttl, command("", &[key.as_ref(), value.as_ref()])));
-        self
+        self.write(
+            &format!(" ttl {}", millis(ttl)),
+            &[key.as_ref(), value.as_ref()],
+        )
     }
 
     /// Sets the value of a key.
@@ -87,18 +86,7 @@ impl Txn {
         self
     }
 
-    /// Encodes the transaction. If `leases` is not empty, each write with a time to live is
-    /// attached to one of them instead.
-    pub(crate) fn command(&self, head: &str, leases: &[Lease]) -> Vec<u8> {
-        let mut command = [head.as_bytes(), &self.conditions, &self.writes].concat();
-        for (index, (ttl, pair)) in self.expiring.iter().enumerate() {
-            let step = match leases.get(index) {
-                Some(lease) => format!(" hold {} ", lease.0),
-                None => format!(" ttl {} ", millis(*ttl)),
-            };
-            command.extend_from_slice(step.as_bytes());
-            command.extend_from_slice(pair);
-        }
-        command
+    pub(crate) fn command(&self, head: &str) -> Vec<u8> {
+        [head.as_bytes(), &self.conditions, &self.writes].concat()
     }
 }

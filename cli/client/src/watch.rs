@@ -1,20 +1,17 @@
-//! Watches the store for changes. Uses a subscription if the server supports it, and long polling
-//! otherwise.
+//! Watches the store for changes, through a subscription.
 
+use crate::connection::accept;
 use crate::link::{Call, Link, Retry};
 use crate::words::{Words, command, frame};
 use crate::{Error, ErrorCode};
 use std::time::{Duration, Instant};
 
-/// How long `poll` waits for a change, as a server of `--protocol kv` does for a plain `watch`.
+/// How long `poll` waits for a change.
 const LONG_POLL: Duration = Duration::from_secs(1);
 /// The longest that a server is asked to wait, or three times the client's timeout if that is less.
 /// A longer wait makes an idle watch cheaper, but a server that hangs is noticed only after the
 /// wait.
 const MAX_WAIT: Duration = Duration::from_secs(30);
-/// The pause between requests to a `kv` agent (a named store) that does not support long polling
-/// yet, because some servers of its cluster run an earlier release.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A key that was written or deleted.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,8 +62,7 @@ impl Watch {
     }
 
     /// Returns the next changes, up to the end of a revision. Returns an empty list if nothing
-    /// changes for a second. That wait does not count towards the client's timeout. A `kv` agent in
-    /// a partly upgraded grid can't wait, so it may return an empty list sooner.
+    /// changes for a second. That wait does not count towards the client's timeout.
     pub fn poll(&mut self) -> Result<Vec<Change>, Error> {
         if self.received.len() > 0 {
             return Ok(self.received.by_ref().collect());
@@ -110,8 +106,8 @@ impl Watch {
             }
         }
         if self.reply_due.is_none() {
-            // While the caller is busy, only a waiting request keeps up with other keys.
-            self.send_long_request(call);
+            // While the caller is busy, only a subscription keeps up with other keys.
+            self.subscribe(call);
         }
         Ok(changes)
     }
@@ -147,30 +143,11 @@ impl Watch {
         frame(&[&command(&format!("{head} {}", self.after), &[&self.prefix])])
     }
 
-    /// Returns the request to subscribe or, if the server has refused that, a long poll.
-    fn long_request(&mut self) -> Vec<u8> {
-        if self
-            .link
-            .connection
-            .as_ref()
-            .is_some_and(|open| open.has_subscriptions)
-        {
-            self.wait = (2 * LONG_POLL).min(self.max_wait());
-            self.request(&format!("wait {} subscribe", self.max_wait().as_millis()))
-        } else {
-            self.request(&format!("wait {} watch", self.wait.as_millis()))
-        }
-    }
-
-    /// Makes the server wait for changes, if there is a connection and the server can.
-    fn send_long_request(&mut self, call: &mut Call) {
-        let request = self.long_request();
-        let Some(connection) = self
-            .link
-            .connection
-            .as_mut()
-            .filter(|connection| connection.has_long_watches)
-        else {
+    /// Subscribes, if there is a connection.
+    fn subscribe(&mut self, call: &mut Call) {
+        self.wait = (2 * LONG_POLL).min(self.max_wait());
+        let request = self.request(&format!("wait {} subscribe", self.max_wait().as_millis()));
+        let Some(connection) = &mut self.link.connection else {
             return;
         };
         match connection.send(&request, call.attempt()) {
@@ -188,34 +165,21 @@ impl Watch {
             connection.is_subscribed = false;
             connection.wait_until(ends);
             let received = connection.try_receive();
-            match received.map(|reply| reply.map(|reply| connection.accept(reply))) {
+            match received.map(|reply| reply.map(accept)) {
                 Ok(None) if Instant::now() < due => {
                     self.reply_due = Some(due);
                     return Ok(None);
                 }
                 Ok(Some(Ok(reply))) => {
-                    connection.is_subscribed = connection.has_subscriptions;
+                    connection.is_subscribed = true;
                     return Ok(Some(reply));
-                }
-                Ok(Some(Err(error))) if error.may_be_unsupported() => {
-                    connection.has_long_watches = std::mem::take(&mut connection.has_subscriptions);
-                    self.send_long_request(call);
-                    return self.next_reply(call, ends);
                 }
                 Ok(Some(Err(error))) if error.code == ErrorCode::Expired => return Err(error),
                 _ => self.link.fail_over(),
             }
         }
-        // A short wait finds a server that works within the timeout. Agents in format 0 answer a
-        // plain `watch` at once, and earlier releases of `--protocol kv` know no other.
-        if self.link.service.agent().is_some() {
-            let request = self.request("wait 1000 watch");
-            match self.link.ask(call, &request, Retry::Freely) {
-                Err(error) if error.may_be_unsupported() => std::thread::sleep(POLL_INTERVAL),
-                reply => return reply.map(Some),
-            }
-        }
-        let request = self.request("watch");
+        // A short wait finds a server that works within the timeout.
+        let request = self.request(&format!("wait {} watch", LONG_POLL.as_millis()));
         self.link.ask(call, &request, Retry::Freely).map(Some)
     }
 

@@ -1,6 +1,6 @@
 //! Plays the server of each dialogue in dialogues.txt.
 
-use chatroom_client::{Agent, Chat, Config, ErrorCode, Lease, Store};
+use chatroom_client::{Agent, Chat, Config, Lease, Store};
 use chatroom_kit::{repeat_if_stalled, until, within};
 use std::collections::VecDeque;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -13,19 +13,19 @@ use std::time::{Duration, Instant};
 struct Script {
     left: VecDeque<(&'static str, &'static str)>,
     unexpected: Vec<String>,
-    has_codes: bool,
+    is_too_old: bool,
     has_agents: bool,
 }
 
 impl Script {
     fn answer(&mut self, request: &str) -> &'static str {
         match (request, self.left.front().copied()) {
-            ("codes", _) if self.has_codes => "codes",
-            ("codes", _) => "error unknown command",
+            ("codes", _) => "codes",
             ("agent a", _) => "(nothing)",
             ("@grid lines", _) => "lines",
+            ("status", _) if self.is_too_old => "status id=0 version=0.1.5",
             ("status", _) if self.has_agents => "status leads=[a]",
-            ("status", _) => "status id=0 role=leader",
+            ("status", _) => "status id=0 version=0.1.6 role=leader",
             (_, Some((expected, reply))) if expected == request => {
                 if reply != "(silence)" {
                     self.left.pop_front();
@@ -84,7 +84,7 @@ fn play(dialogue: &'static str) {
     let (call, title) = lines.next().unwrap();
     let script = Arc::new(Mutex::new(Script {
         left: lines.collect(),
-        has_codes: !title.contains("first release"),
+        is_too_old: title.contains("too old"),
         has_agents: call == "ask",
         ..Script::default()
     }));
@@ -147,9 +147,8 @@ fn client_plays_its_part() {
     });
 }
 
-/// Returns a client of a server that answers `@grid lines` with `confirmation`, and each message
-/// with itself, with a newline for each `|`.
-fn echoing_agent(confirmation: &'static str) -> Agent {
+/// Returns a client of a server that answers each message with itself, with a newline for each `|`.
+fn echoing_agent() -> Agent {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let config = Config::new([listener.local_addr().unwrap()]).unwrap();
     thread::spawn(move || {
@@ -158,7 +157,7 @@ fn echoing_agent(confirmation: &'static str) -> Agent {
                 let reply = match &*line {
                     "agent echo" => continue,
                     "status" => "status leads=[echo]",
-                    "@grid lines" => confirmation,
+                    "@grid lines" => "lines",
                     other => other,
                 };
                 let reply = reply.replace('|', "\n") + "\n";
@@ -172,12 +171,9 @@ fn echoing_agent(confirmation: &'static str) -> Agent {
 }
 
 #[test]
-fn a_reply_of_several_lines_is_whole_or_an_error() {
-    let mut agent = echoing_agent("lines");
+fn a_reply_of_several_lines_is_whole() {
+    let mut agent = echoing_agent();
     assert_eq!(agent.ask("@lines 3|a|error b|").unwrap(), "a\nerror b\n");
     assert_eq!(agent.ask("@lines 1|@lines 2").unwrap(), "@lines 2");
     assert_eq!(agent.ask("next").unwrap(), "next");
-    let mut agent = echoing_agent("error invalid an earlier release");
-    assert_eq!(agent.ask("a|b").unwrap_err().code, ErrorCode::Uncertain);
-    assert_eq!(agent.ask("@lines 2").unwrap(), "@lines 2");
 }

@@ -206,22 +206,13 @@ impl<E: Entity> Ref<E> {
         idempotency_key: Option<&str>,
     ) -> Result<T, Error> {
         let call = encode::<E>(call)?;
-        let send = |arguments: String| {
-            self.client.call(
-                E::NAME,
-                &self.key,
-                &call.handler,
-                &arguments,
-                idempotency_key,
-            )
-        };
-        let reply = match send(call.arguments.to_string()) {
-            // Servers of 0.1.0 compare a retry byte for byte, and its clients sorted all objects.
-            Err(error) if error.code == Code::Rejected => {
-                send(call.arguments.to_value().to_string())
-            }
-            reply => reply,
-        }?;
+        let reply = self.client.call(
+            E::NAME,
+            &self.key,
+            &call.handler,
+            &call.arguments.to_string(),
+            idempotency_key,
+        )?;
         parse_reply(&reply)
     }
 }

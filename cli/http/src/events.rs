@@ -95,16 +95,7 @@ impl Cursor {
         let after = (!is_now).then_some(&self.position);
         let limit = site.timeout + after.map_or(Duration::ZERO, |_| EVENTS_WAIT);
         let request = Request::events_from(&self.entity_type, &self.key, after)?;
-        let reply = match site.ask(request, limit).await {
-            // Some server has a release that knows only numbers.
-            Err(error) if error.code == Code::Invalid => {
-                let after = after.map(|position| position.number);
-                let request = Request::events(&self.entity_type, &self.key, after)?;
-                site.ask(request, limit).await
-            }
-            reply => reply,
-        };
-        advance(&mut self.position, &reply?)
+        advance(&mut self.position, &site.ask(request, limit).await?)
     }
 }
 

@@ -107,6 +107,7 @@ async fn serve(stream: DuplexStream) -> io::Result<()> {
         assert!(!request.contains(['\n', '\r']), "{request:?}");
         let reply = match *request.split('\t').collect::<Vec<_>>() {
             ["codes"] => "codes".into(),
+            ["status"] => "status id=0".into(),
             ["@grid entities"] => "entities".into(),
             ["ping" | "types", tag] => format!("{tag}\tok\tA"),
             ["recent", tag, _, _, _] | ["cancel", tag, _] => format!("{tag}\tok"),

@@ -1,8 +1,5 @@
 //! An IRC server in front of a grid of chat servers. Each chat room is an IRC channel.
 //!
-//! **This crate is internal.** What it gains from version 0.1.5 on is not offered to users, and may
-//! change in any release. What earlier releases have offered stays.
-//!
 //! [`Gateway`] is a [`Machine`](chatroom_machine::Machine) with one listener, for IRC clients, and
 //! one connection to a server of the grid at a time. When that server dies, the gateway connects to
 //! the next. Its clients stay connected. Their undelivered messages, and those delivered in the

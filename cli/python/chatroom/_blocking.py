@@ -84,10 +84,6 @@ class _Pipelined(_Client[Pipeline], Generic[K]):
 class _Stream(_Client[S], Generic[S, T]):
     """An iterator that waits for its next item, and ends once it is closed."""
 
-    def __init__(self, core: S, timeout: float, take: object = None) -> None:
-        # `take` is part of the released signature. The core itself knows how to take an item.
-        super().__init__(core, timeout)
-
     def close(self) -> None:
         """Closes the connection and ends the iteration, even if it is waiting for an item."""
         self._core.closings += 1
@@ -337,9 +333,6 @@ class Entities(_Client[Calls]):
     - `UnavailableError`: no server accepted the call in time, so it had no effect.
     - `UncertainError`: either the call has no result yet, and may have taken effect or may still do so; or it took
       effect, but the result has the wrong type. Retrying is safe only if the call had an idempotency key.
-
-    Setting a caller, and the methods `start`, `result` and `find`, require version 0.1.1 on all servers. With older
-    servers they raise `UnavailableError`, except that `result` raises `UncertainError`.
 
     With the following in `pyproject.toml`, mypy checks the handler names, arguments and results of calls, sends and
     timers, and the fields and values in `find`. Other type checkers accept any call.

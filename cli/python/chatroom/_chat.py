@@ -65,9 +65,9 @@ class AgentCaller(Caller):
     def ask(self, message: str) -> Steps[str]:
         """Sends a one-line message, without leading or trailing whitespace, and returns the answer.
 
-        The message is retried within a session, so it takes effect only once. If the server does not support sessions,
-        the message is not retried. Raises `UncertainError` if no answer arrives. An answer that begins with `error`
-        raises `RejectedError`, unless it carries an error code.
+        The message is retried within a session, so it takes effect only once. If the server opens no session for
+        this client, the message is not retried. Raises `UncertainError` if no answer arrives. An answer that begins
+        with `error` raises `RejectedError`, unless it carries an error code.
         """
         line = _one_line(message).encode().strip()
         if line.startswith(b"agent ") or line in {b"codes", b"status"}:

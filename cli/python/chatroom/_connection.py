@@ -19,6 +19,7 @@ _MAX_REPLY = (1 << 30) + 64
 _LENGTH = re.compile(rb"([0-9]{0,10})(.?)", re.DOTALL)
 # How a server with TLS answers plain text.
 _ALERT = b"\x15\x03"
+_TOO_OLD = re.compile(rb" version=(0\.1\.[0-5])\b")
 
 
 class Service(NamedTuple):
@@ -28,6 +29,11 @@ class Service(NamedTuple):
     agent: str | None = None
     # Entities take frames as the store does, but have a greeting of their own and no leader.
     is_entities: bool = False
+
+
+def _check_version(status: bytes) -> None:
+    if found := _TOO_OLD.search(status):
+        raise InvalidError(f"the server runs version {found[1].decode()}: expected 0.1.6 or later")
 
 
 class Connection:
@@ -42,11 +48,10 @@ class Connection:
         self.service = service
         # The pipelined requests that are owed a reply, in order, and whether that is a session.
         self.expected: deque[tuple[Request, bool]] = deque()
-        # Each of these is true until the server turns out to lack the feature.
-        self.has_sessions = self.has_long_watches = self.has_subscriptions = True
-        self._has_codes = False
+        # True until an agent's server refuses to open a session, as it does for the role `read`.
+        self.has_sessions = True
         # Whether the server announces replies of several lines with `@lines COUNT`.
-        self._counts_lines = False
+        self._counts_lines = service.agent is not None and not service.is_store
         # What has arrived of such a reply, and how many lines it has.
         self._lines: list[bytes] = []
         self._line_count = 0
@@ -60,7 +65,7 @@ class Connection:
             yield from self._greet_entities(deadline)
             return
         choice = [] if self.service.agent is None else [b"agent " + self.service.agent.encode()]
-        options = [b"@grid lines"] if choice and not self.service.is_store else []
+        options = [b"@grid lines"] if self._counts_lines else []
         greeting = b"".join(map(self.encode, [b"codes", *choice, b"status", *options]))
         try:
             first = yield from self.receive(greeting, deadline)
@@ -70,26 +75,17 @@ class Connection:
                 service = "agents that take frames" if choice else "store"
                 raise UnavailableError(f"no greeting: the server hangs, or runs no {service}") from None
             raise
-        self._has_codes = first == b"codes"
-        # The first release does not know `codes`.
-        if not self._has_codes and not first.startswith(b"error "):
+        # After an error, the server either closes the connection or says which version it runs.
+        if first != b"codes" and not first.startswith(b"error "):
             raise unexpected(first)
-        try:
-            self._note_status((yield from self.receive(b"", deadline)))
-        except RejectedError as error:
-            # Without codes, that is how a server says that it has no place.
-            raise UnavailableError(str(error)) from None
-        if options:
-            # Earlier releases reply with an error.
-            self._counts_lines = (yield from self.receive(b"", deadline)) == b"lines"
-            self.has_sessions = self._counts_lines
+        self._note_status((yield from self.receive(b"", deadline)))
+        if options and (reply := self.accept((yield from self.receive(b"", deadline)))) != b"lines":
+            raise unexpected(reply)
 
     def check(self, deadline: float) -> Steps[None]:
         """Asks again whether the server leads."""
         if self.service.is_entities:
             return
-        # The grid may have been upgraded meanwhile.
-        self.has_sessions |= self._counts_lines
         self._note_status((yield from self.receive(self.encode(b"status"), deadline)))
 
     def is_quiet(self) -> bool:
@@ -134,7 +130,7 @@ class Connection:
     def accept(self, reply: bytes) -> bytes:
         """Returns a reply, unless it is an error."""
         if reply.startswith(b"error "):
-            raise _errors.parse(reply[6:].decode(errors="replace"), has_codes=self._has_codes)
+            raise _errors.parse(reply[6:].decode(errors="replace"))
         return reply
 
     def encode(self, command: bytes) -> bytes:
@@ -142,19 +138,21 @@ class Connection:
         return counted(command) if self.service.is_store else command + b"\n"
 
     def _greet_entities(self, deadline: float) -> Steps[None]:
-        reply = yield from self.receive(counted(b"codes") + counted(b"@grid entities"), deadline)
-        self._has_codes = reply == b"codes"
-        if self._has_codes:
-            reply = yield from self.receive(b"", deadline)
+        greeting = b"".join(map(counted, [b"codes", b"status", b"@grid entities"]))
+        first = yield from self.receive(greeting, deadline)
+        if first.startswith(b"error "):
+            # A server without a free connection slot may answer before it has read `codes`.
+            raise UnavailableError(first[6:].decode(errors="replace"))
+        _check_version(self.accept((yield from self.receive(b"", deadline))))
+        reply = yield from self.receive(b"", deadline)
         try:
             if self.accept(reply) != b"entities":
                 raise unexpected(reply)
-        except _errors.UNSUPPORTED as error:
-            # Without codes, that is how a server says that it has too many clients.
-            kind = InvalidError if self._has_codes else UnavailableError
-            raise kind(f"the server does not serve entities: {error}") from None
+        except (InvalidError, RejectedError) as error:
+            raise InvalidError(f"the server does not serve entities: {error}") from None
 
     def _note_status(self, reply: bytes) -> None:
+        _check_version(reply)
         head, *words = self.accept(reply).decode(errors="replace").split(" ")
         fields = dict(word.partition("=")[::2] for word in words)
         if "leads" in fields and self.service.agent is None:

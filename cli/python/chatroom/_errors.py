@@ -2,13 +2,26 @@
 
 from __future__ import annotations
 
+import enum
 from typing import ClassVar
+
+
+class Cause(enum.Enum):
+    """Tells apart errors that share a code. Its value ends the reason of such an error."""
+
+    # With `full`: one server has refused without consulting the log, so this says nothing about earlier attempts.
+    LOW_DISK = " [low-disk]"
+    # With `expired`: the request's session is gone, rather than a lease or revision that it names.
+    NO_SESSION = " [no-session]"
+    # With an entity's `pending`: the call is a query, so its attempt has left nothing behind.
+    QUERY_RETRIED = " [query-retried]"
 
 
 class Error(Exception):
     """A call failed. It had no effect, unless this is an `UncertainError`."""
 
     code: ClassVar[str]
+    _cause: Cause | None = None
 
 
 class InvalidError(Error):
@@ -61,38 +74,45 @@ class ExpiredError(Error):
 
 # After these, another attempt may succeed.
 TRANSIENT = (UnavailableError, UncertainError)
-# How a server of an earlier release, or a group with one, refuses a newer command.
-UNSUPPORTED = (InvalidError, RejectedError)
 _BY_CODE = {kind.code: kind for kind in Error.__subclasses__()}
-# Part of the protocol in every release: with the session's id, it begins the message for a session that is gone.
-_NO_SESSION = "no session"
+# Servers of 0.1.6 name no causes, so their sentences stand for them. Nothing else in the client reads an error's text.
+_SENTENCES_OF_0_1_6 = {
+    "the query is retried: ": Cause.QUERY_RETRIED,
+    "the servers are low on disk space": Cause.LOW_DISK,
+    ": use session to open a new one;": Cause.NO_SESSION,
+}
 
 
-def parse(text: str, *, has_codes: bool) -> Error:
-    """Parses what follows `error`. Servers of the first release send no codes, nor do agents."""
-    if not has_codes:
-        return _translate(text)
-    code, _, message = text.partition(" ")
-    return _BY_CODE[code](message) if code in _BY_CODE else RejectedError(text)
+def split_cause(reason: str) -> tuple[str, Cause | None]:
+    """Splits the reason in an error reply into its sentence and its cause."""
+    for cause in Cause:
+        if reason.endswith(cause.value):
+            return reason.removesuffix(cause.value), cause
+    for words, cause in _SENTENCES_OF_0_1_6.items():
+        if words in reason:
+            return reason, cause
+    return reason, None
+
+
+def parse(text: str) -> Error:
+    """Parses what follows `error`. An agent's own reply need not have a code."""
+    code, _, reason = text.partition(" ")
+    if code not in _BY_CODE:
+        return RejectedError(text)
+    sentence, cause = split_cause(reason)
+    error = _BY_CODE[code](sentence)
+    error._cause = cause
+    return error
 
 
 def is_low_disk(error: Error) -> bool:
     """Whether a server has refused for lack of disk space, without asking the log. The quota has the same code."""
-    return isinstance(error, FullError) and "low on disk space" in str(error)
+    return isinstance(error, FullError) and error._cause is Cause.LOW_DISK
 
 
-def is_loss_of(session: int, error: ExpiredError) -> bool:
-    """Returns whether the servers no longer have this session. A lease expires with the same code."""
-    return str(error).startswith(f"{_NO_SESSION} {session}")
-
-
-def _translate(text: str) -> Error:
-    """The one translation of English: finds the code for a message of the first release, whose words are fixed."""
-    if text.startswith(_NO_SESSION):
-        return ExpiredError(text)
-    if text.startswith(("no quorum", "the reply is lost")):
-        return UncertainError(text)
-    return RejectedError(text)
+def is_session_lost(error: ExpiredError) -> bool:
+    """Returns whether the servers no longer have the request's session."""
+    return error._cause is Cause.NO_SESSION
 
 
 def unexpected(reply: bytes | bytearray) -> Error:

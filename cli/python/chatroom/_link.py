@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, NamedTuple, Union
 
 from ._connection import Connection, Service
 from ._dialer import Dialer
-from ._errors import TRANSIENT, Error, InvalidError, UnavailableError, UncertainError, is_low_disk
+from ._errors import TRANSIENT, Error, InvalidError, UnavailableError, UncertainError
 from ._steps import Driver, Steps, T, sleep
 from ._tls import Tls
 
@@ -236,8 +236,6 @@ class Link:
                     # In a chat, the reply to what followed the refused line is still to come.
                     if self.service == Service():
                         self.close()
-                    if is_low_disk(error) and call.is_in_doubt:
-                        raise UncertainError(str(error)) from error
                     raise
                 if connection is not None and repeat is not Repeat.FREELY:
                     call.is_in_doubt |= isinstance(error, UncertainError)

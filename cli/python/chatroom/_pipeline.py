@@ -15,11 +15,10 @@ from ._errors import (
     ExpiredError,
     ForbiddenError,
     InvalidError,
-    RejectedError,
     TooLongError,
     UnavailableError,
-    is_loss_of,
     is_low_disk,
+    is_session_lost,
 )
 from ._link import Call, Core, Link, Repeat
 from ._request import Kind, Request, Session
@@ -164,7 +163,7 @@ class Pipeline(Core):
             request.doubts -= 1
             request.finish(request.failure(error))
         except ExpiredError as error:
-            if session is None or not is_loss_of(session.id, error):
+            if session is None or not is_session_lost(error):
                 request.finish(error)
                 return
             # The idle ones were used even less recently.
@@ -177,11 +176,8 @@ class Pipeline(Core):
             if is_low_disk(error):
                 request.doubts -= 1
                 request.finish(request.failure(error))
-                return
-            # A new group of an earlier release may have given the id to somebody else.
-            if isinstance(error, RejectedError) and self.link.service.agent is None:
-                self._sessions = [other for other in self._sessions if other is not session]
-            request.finish(error)
+            else:
+                request.finish(error)
 
 
 def _is_unrepeatable(request: Request, connection: Connection) -> bool:
@@ -190,7 +186,7 @@ def _is_unrepeatable(request: Request, connection: Connection) -> bool:
 
 def _encode_alone(connection: Connection, request: Request) -> bytes:
     if request.doubts:
-        raise UnavailableError("the server has no sessions, in which a retry would be safe")
+        raise UnavailableError("the server opens no session, in which a retry would be safe")
     request.session = None
     return _encode_attempt(connection, request)
 

@@ -13,7 +13,7 @@ class Kind(enum.Enum):
 
     CONNECT = "not at all: its outcome is the server's address"
     READ = "any number of times"
-    WRITE = "in a session, or like an unrepeatable one if the server has no sessions"
+    WRITE = "in a session, or like an unrepeatable one if the server opens none"
     UNREPEATABLE = "once, and alone because it may get no reply"
 
 

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import contextlib
 import math
 import os
-from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from ._errors import TRANSIENT, UNSUPPORTED, Error, UnavailableError, UncertainError, unexpected
+from ._errors import Error, UncertainError, unexpected
 from ._pipeline import Caller
 from ._request import Kind
 from ._steps import Steps
@@ -50,8 +48,6 @@ class Txn:
     def __init__(self) -> None:
         self._conditions: list[bytes] = []
         self._writes: list[bytes] = []
-        # The writes with a time to live, each with its encoded key and value.
-        self._expiring: list[tuple[float, bytes]] = []
 
     def if_equal(self, key: Data, value: Data) -> Txn:
         """Requires that a key has this value."""
@@ -74,7 +70,7 @@ class Txn:
 
     def put_with_ttl(self, key: Data, value: Data, seconds: float) -> Txn:
         """Sets a key that is deleted after a TTL of 0.1 s to one day, unless it is written again."""
-        self._expiring.append((seconds, command(b"", key, value)))
+        self._writes.append(command(b"ttl %d" % _millis(seconds), key, value))
         return self
 
     def put(self, key: Data, value: Data) -> Txn:
@@ -95,13 +91,8 @@ class Txn:
     def __bytes__(self) -> bytes:
         return self._command(b"txn")
 
-    def _command(self, head: bytes, leases: Sequence[int] = ()) -> bytes:
-        """If there are `leases`, they replace the times to live, one each."""
-        expiring = [
-            (b"hold %d" % leases[index] if leases else b"ttl %d" % _millis(seconds)) + pair
-            for index, (seconds, pair) in enumerate(self._expiring)
-        ]
-        return b" ".join([head, *self._conditions, *self._writes, *expiring])
+    def _command(self, head: bytes) -> bytes:
+        return b" ".join([head, *self._conditions, *self._writes])
 
 
 class StoreCaller(Caller):
@@ -145,12 +136,7 @@ class StoreCaller(Caller):
 
     def txn(self, txn: Txn) -> Steps[bool]:
         """Applies all writes atomically if all conditions hold. Returns whether the writes were applied."""
-        try:
-            return (yield from self._decide(bytes(txn)))
-        except UNSUPPORTED:
-            if not txn._expiring or self._turns.core.link.service.agent is not None:
-                raise
-        return (yield from self._txn_with_leases(txn))
+        return self._decide(bytes(txn))
 
     def commit(self, txn: Txn) -> Steps[int | None]:
         """Like `txn`, but returns the revision of the writes, or None if a condition fails."""
@@ -219,28 +205,3 @@ class StoreCaller(Caller):
 
     def _change(self, change: bytes) -> Steps[bytes]:
         return self._ask(Kind.WRITE, change)
-
-    def _txn_with_leases(self, txn: Txn) -> Steps[bool]:
-        """Applies a transaction on servers that lack `ttl`."""
-        leases: list[int] = []
-        try:
-            for seconds, _ in txn._expiring:
-                leases += [(yield from self.lease(seconds))]
-        except UncertainError as error:
-            # A lease without keys has no visible effect.
-            raise UnavailableError(str(error)) from None
-        try:
-            if (yield from self._decide(txn._command(b"txn", leases))):
-                return True
-        except Error as error:
-            if not isinstance(error, TRANSIENT):
-                yield from self._revoke_unused(leases)
-            raise
-        yield from self._revoke_unused(leases)
-        return False
-
-    def _revoke_unused(self, leases: list[int]) -> Steps[None]:
-        # Polling for a lock would pile up leases. If revoking fails, they expire.
-        with contextlib.suppress(Error):
-            for lease in leases:
-                yield from self.revoke(lease)

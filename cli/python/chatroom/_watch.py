@@ -1,4 +1,4 @@
-"""Watches the store for changes using a subscription, or long polling if the server does not support subscriptions."""
+"""Watches the store for changes, through a subscription."""
 
 from __future__ import annotations
 
@@ -7,17 +7,15 @@ from typing import NamedTuple
 
 from ._channel import check_deadline
 from ._connection import Connection
-from ._errors import UNSUPPORTED, Error, ExpiredError
+from ._errors import Error, ExpiredError
 from ._link import Call, Link, Repeat
-from ._steps import Steps, sleep
+from ._steps import Steps
 from ._stream import StreamCore
 from ._words import Data, Words, command, counted
 
 # The longest that a server is asked to wait, in seconds, or three time limits if that is less. A
 # longer wait makes an idle watch cheaper, but a server that hangs is noticed only after the wait.
 _MAX_WAIT = 30.0
-# The pause between requests to an agent that can't wait, because its grid is not fully upgraded.
-_POLL_INTERVAL = 0.1
 
 
 class Change(NamedTuple):
@@ -66,7 +64,7 @@ class WatchCore(StreamCore[Change]):
             self._after = max(self._after, self._received[-1].revision)
             return
         ends = monotonic() + self.held
-        while (connection := self.link.connection) and connection.has_long_watches:
+        while connection := self.link.connection:
             try:
                 yield from self._listen(connection, ends, may_wait_longer=may_wait_longer)
             except ExpiredError:
@@ -79,39 +77,29 @@ class WatchCore(StreamCore[Change]):
             if self._received or monotonic() >= ends:
                 return
         yield from self._poll()
-        # While the caller is busy, only a waiting request keeps up with the changes to other keys.
-        if (connection := self.link.connection) and connection.has_long_watches:
+        # While the caller is busy, only a subscription keeps up with the changes to other keys.
+        if connection := self.link.connection:
             try:
-                yield from self._send_long_request(connection)
+                yield from self._subscribe(connection)
             except Error:
                 self.link.leave()
 
     def _poll(self) -> Steps[None]:
         """Waits only briefly, and so finds a server that works within the time limit."""
-        # Agents in format 0 answer a plain `watch` at once, and earlier releases of `--protocol kv` know no other.
-        if self.link.service.agent is not None:
-            try:
-                self._handle((yield from self.link.ask(self._request(b"wait 1000 watch"), Repeat.FREELY)))
-                return
-            except UNSUPPORTED:
-                yield from sleep(_POLL_INTERVAL)
-        self._handle((yield from self.link.ask(self._request(b"watch"), Repeat.FREELY)))
+        request = self._request(b"wait %d watch" % int(self.held * 1000))
+        self._handle((yield from self.link.ask(request, Repeat.FREELY)))
 
-    def _send_long_request(self, connection: Connection) -> Steps[None]:
-        """Subscribes or, if the server has refused that, begins a long poll."""
-        if connection.has_subscriptions:
-            self._wait = min(2 * self.held, self._max_wait())
-            head = b"wait %d subscribe" % int(self._max_wait() * 1000)
-        else:
-            head = b"wait %d watch" % int(self._wait * 1000)
+    def _subscribe(self, connection: Connection) -> Steps[None]:
+        self._wait = min(2 * self.held, self._max_wait())
+        head = b"wait %d subscribe" % int(self._max_wait() * 1000)
         self._reply_due = Call(self.link.call.timeout, self._wait).attempt()
         yield from connection.channel.send(self._request(head), self.link.call.attempt())
         self._waits_on = connection
 
     def _listen(self, connection: Connection, ends: float, *, may_wait_longer: bool) -> Steps[None]:
-        """Waits for a reply to a subscription or long watch, which goes on if the call `ends` first."""
+        """Waits for a reply to a subscription, which goes on if the call `ends` first."""
         if self._waits_on is not connection:
-            yield from self._send_long_request(connection)
+            yield from self._subscribe(connection)
         while (reply := connection.take_reply()) is None:
             until = self._reply_due if may_wait_longer and not self.is_shared else ends
             if not (yield from connection.read_more(min(until, self._reply_due))):
@@ -119,16 +107,8 @@ class WatchCore(StreamCore[Change]):
                 if monotonic() >= until:
                     return
         self._waits_on = None
-        try:
-            self._handle(connection.accept(reply))
-        except UNSUPPORTED:
-            if not reply.startswith(b"error "):
-                # After a bad reply, a subscription's later ones would leave a gap.
-                raise
-            connection.has_long_watches, connection.has_subscriptions = connection.has_subscriptions, False
-            return
-        if connection.has_subscriptions:
-            self._take_pushed(connection)
+        self._handle(connection.accept(reply))
+        self._take_pushed(connection)
 
     def _take_pushed(self, connection: Connection) -> None:
         """Handles the further replies that have arrived, and expects the next."""

@@ -95,10 +95,6 @@ class _Pipelined(_Client[Pipeline], Generic[K]):
 class _Stream(_Client[S], Generic[S, T]):
     """An iterator that waits for its next item, and ends once it is closed."""
 
-    def __init__(self, core: S, timeout: float, take: object = None) -> None:
-        # `take` is part of the released signature. The core itself knows how to take an item.
-        super().__init__(core, timeout)
-
     def close(self) -> None:
         """Closes the connection and ends the iteration, even if it is waiting for an item."""
         self._core.closings += 1

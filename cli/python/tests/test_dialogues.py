@@ -63,15 +63,15 @@ class Handler(socketserver.StreamRequestHandler):
 class Server(socketserver.ThreadingTCPServer):
     daemon_threads = True
 
-    def __init__(self, script, has_codes):
+    def __init__(self, script, version):
         super().__init__(("127.0.0.1", 0), Handler)
-        self.left, self.unexpected, self.has_codes = script, [], has_codes
-        self.status = "status id=0 role=leader"
+        self.left, self.unexpected = script, []
+        self.status = f"status id=0 version={version} role=leader"
         threading.Thread(target=self.serve_forever, args=[0.01]).start()
 
     def answer(self, request):
         if request == "codes":
-            return "codes" if self.has_codes else "error unknown command"
+            return "codes"
         if request == "status":
             return self.status
         if request == "agent a":
@@ -88,7 +88,7 @@ class Server(socketserver.ThreadingTCPServer):
 class Dialogues:
     def play(self, dialogue):
         (call, title), *script = (line.split(" => ") for line in dialogue.splitlines())
-        server = Server(script, "first release" not in title)
+        server = Server(script, "0.1.5" if "too old" in title else "0.1.6")
         self.addCleanup(server.server_close)
         self.addCleanup(server.shutdown)
         waits = "(silence)" in dialogue

@@ -12,7 +12,6 @@ from unittest import mock
 
 import chatroom
 import chatroom.aio
-from chatroom._entities.definition import type_of
 
 TIMEOUT = 90
 TRACE = f"00-{1:032x}-{2:016x}-01"
@@ -31,14 +30,14 @@ class Bill:
 class Peer:
     """The server's end of a client's next connection."""
 
-    def __init__(self, test):
+    def __init__(self, test, version="0.1.6"):
         self.socket, _ = test.listener.accept()
         self.socket.settimeout(TIMEOUT)
         self.input = self.socket.makefile("rb")
         test.addCleanup(self.close)
-        test.assertEqual([self.read(), self.read()], [["codes"], ["@grid entities"]])
-        self.send("codes")
-        self.send("entities")
+        test.assertEqual([self.read() for _ in range(3)], [["codes"], ["status"], ["@grid entities"]])
+        replies = ["codes", f"status id=0 version={version} up=[0]", "entities"]
+        self.socket.sendall("".join(f"{len(reply)}-{reply}" for reply in replies).encode())
 
     def close(self):
         self.input.close()
@@ -89,13 +88,6 @@ class Dialogues(unittest.TestCase):
             peer = peer if code == "pending" else Peer(self)
             self.assertEqual(peer.read(), first)
         peer.send(first[1], "ok", "7")
-        self.assertEqual(result.result(), 7)
-
-    def test_a_retry_finds_the_attempt_of_a_client_that_did_not_mark_its_arguments(self):
-        with mock.patch.object(type_of(Bill).handlers["get"], "has_checks", new=True):
-            result, peer = self.threads.submit(self.client.get(Bill, "k", idempotency_key="i").get), Peer(self)
-            self.assertEqual(peer.answer("rejected", "another call")[4], " {}")
-        self.assertEqual(peer.answer("ok", '"7"')[4], "{}")
         self.assertEqual(result.result(), 7)
 
     def test_a_waiting_call_delays_no_other_and_stays_the_oldest(self):
@@ -164,17 +156,15 @@ class Dialogues(unittest.TestCase):
         ):
             self.assertRaises(chatroom.InvalidError, attempt)
 
-    def test_a_server_that_would_ignore_the_caller_does_not_get_the_call(self):
-        result, old = self.call(caller="ann", traceparent=TRACE), Peer(self)
-        self.assertEqual(old.answer("invalid", "no such request")[0], "recent")
+    def test_a_server_that_is_too_old_gets_no_call(self):
+        result, old = self.call(), Peer(self, "0.1.5")
         self.assertEqual(old.input.read(), b"")
-        new = Peer(self)
-        self.assertEqual(new.answer("ok")[0], "recent")
-        self.assertEqual(new.answer("ok", "1")[-2:], ["ann", TRACE])
+        self.assertRaisesRegex(chatroom.InvalidError, "runs version 0.1.5: expected 0.1.6 or later", result.result)
+
+    def test_a_call_carries_its_caller_and_trace(self):
+        result = self.call(caller="ann", traceparent=TRACE)
+        self.assertEqual(Peer(self).answer("ok", "1")[-2:], ["ann", TRACE])
         self.assertEqual(result.result(), 1)
-        result = self.call(caller="bob")
-        self.assertEqual(new.answer("ok", "2")[-1], "bob")
-        self.assertEqual(result.result(), 2)
 
     def test_a_call_joins_the_current_span(self):
         context = SimpleNamespace(is_valid=True, trace_id=1, span_id=2, trace_flags=1)
@@ -186,7 +176,6 @@ class Dialogues(unittest.TestCase):
 
     def test_a_started_call_has_its_result_later(self):
         started, peer = self.threads.submit(self.client.start(Bill, "k", caller="ann").get), Peer(self)
-        peer.answer("ok")
         request = peer.answer("ok")
         call = started.result()
         self.assertEqual(request, ["submit", "Bill", "k", "get", "{}", call.id, "0", "0", "ann"])
@@ -201,7 +190,6 @@ class Dialogues(unittest.TestCase):
     def test_find_encodes_by_the_field_and_fills_its_page(self):
         found = self.client.find(Bill, owner__in=["ann", "bob"], total__gte=5).order_by("-total")
         page, peer = self.threads.submit(found.page, 3), Peer(self)
-        peer.answer("ok")
         conditions = ["owner", "eq", '"ann"', "owner", "eq", '"bob"', "total", "ge", '"5"']
         for limit, after, reply in [("3", "", ["p", "a"]), ("2", "p", ["q"]), ("2", "q", ["r", "b", "c"])]:
             self.assertEqual(peer.answer("ok", *reply), ["find", "Bill", "total", "desc", limit, after, *conditions])
@@ -229,9 +217,7 @@ class Dialogues(unittest.TestCase):
                 return [(event.number, event.value) for event in found], events.last, events.position
 
         result = self.threads.submit(follow)
-        # The second server has a release that knows only numbers.
-        for dialogue in ({"now@": "ok\t4@h", "4@h": "ok\t6\t50\t60"},
-                         {"6@h": "invalid\tno number", "6": "ok\t7\t70", "7@h": "expired\tgone"}):
+        for dialogue in ({"now@": "ok\t4@h", "4@h": "ok\t6\t50\t60"}, {"6@h": "ok\t7\t70", "7@h": "expired\tgone"}):
             peer = Peer(self)
             for after, reply in dialogue.items():
                 request = peer.read()
@@ -279,7 +265,7 @@ class Dialogues(unittest.TestCase):
 
     def test_a_retried_query_is_cancelled_in_time_to_be_unavailable(self):
         result, peer = self.call(), Peer(self)
-        peer.answer("pending", "the query is retried: later")
+        peer.answer("pending", "later [query-retried]")
         tag = peer.read()[1]
         core = self.client._turns.core
         request = core.callers[0].request

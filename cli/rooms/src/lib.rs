@@ -1,8 +1,5 @@
 //! Users and chat rooms, as a client-side convention on top of a grid of chat servers.
 //!
-//! **This crate is internal.** What it gains from version 0.1.5 on is not offered to users, and may
-//! change in any release. What earlier releases have offered stays.
-//!
 //! A broadcast that does not have the form of a person's message counts as sent by a *program*.
 //!
 //! Servers broadcast opaque lines of text and have no notion of people. Clients encode each action
@@ -39,7 +36,7 @@ mod words;
 
 pub use line::{Line, Manner, Person};
 pub use message::{Message, Verb};
-pub use session::{Full, MAX_UNDELIVERED, Session, SessionEvent, is_too_long};
+pub use session::{Full, MAX_UNDELIVERED, Session, SessionEvent};
 pub use time::Time;
 pub use view::{
     CONFIRM_TIMEOUT, Event, LeaveReason, MAX_BYTES, MAX_LINES, MAX_PEOPLE, MAX_ROOMS,

@@ -35,17 +35,6 @@ impl fmt::Display for Full {
 
 impl core::error::Error for Full {}
 
-/// Returns whether an error reply says that a message was too long. This is for servers of the
-/// first 0.1.0 release, which send no error codes. Pass the reply without its leading word `error`.
-/// The connection stays usable after such an error.
-#[must_use]
-pub fn is_too_long(error: &str) -> bool {
-    let begins = ["a text of ", "a line longer than "];
-    // The last form means that a peer has a lower maximum message size than this server.
-    begins.iter().any(|begin| error.starts_with(begin))
-        || error.contains(" takes texts of at most ")
-}
-
 /// An event of a session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SessionEvent {
@@ -98,7 +87,7 @@ pub struct Session {
     backdated_joins: u64,
     announce_at: Option<Time>,
     failure_detector: FailureDetector,
-    /// Whether the server's errors have codes.
+    /// Whether the server has confirmed `codes`. An error before that concerns no message.
     has_error_codes: bool,
     /// The server of the connection, once it is known.
     server: Option<u32>,
@@ -338,7 +327,7 @@ impl Session {
             ("codes", _) => self.has_error_codes = true,
             // The server keeps no lines to replay, or closes the connection.
             ("error", _) if self.state == State::Replaying => self.view.keep_people(),
-            ("error", _) => self.handle_error(rest),
+            ("error", _) if self.has_error_codes => self.handle_error(first, text),
             _ => {}
         }
         self.forward_events(false);
@@ -453,19 +442,13 @@ impl Session {
 
     /// Handles an error from the server: it refused a broadcast, or the connection, which it then
     /// closes.
-    fn handle_error(&mut self, error: &str) {
-        let (of_text, reason) = match error.split_once(' ') {
-            // The message may still be delivered, or is sent again over the next connection.
-            Some((code, reason)) if self.has_error_codes => {
-                (!matches!(code, "unavailable" | "uncertain"), reason)
-            }
-            _ => (
-                error.starts_with("the log is full") || is_too_long(error),
-                error,
-            ),
-        };
+    fn handle_error(&mut self, code: &str, reason: &str) {
+        // The message may still be delivered, or is sent again over the next connection.
+        if matches!(code, "unavailable" | "uncertain") {
+            return;
+        }
         // Messages are delivered or refused in the order in which they were sent.
-        if of_text && let Some(message) = self.undelivered.pop_front() {
+        if let Some(message) = self.undelivered.pop_front() {
             self.events
                 .push_back(SessionEvent::Refused(message, reason.to_string()));
         }

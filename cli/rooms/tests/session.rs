@@ -532,7 +532,8 @@ fn refused_messages_are_reported_and_not_resent() {
         "broadcast 1970-01-01T00:00:01.000Z ann tells #lobby one\n\
          broadcast 1970-01-01T00:00:01.001Z ann tells #lobby two\n"
     ));
-    session.handle_line(at(1), "error the log is full: 9 bytes");
+    session.handle_line(at(1), "codes");
+    session.handle_line(at(1), "error full the log is full: 9 bytes");
     assert_eq!(session.poll(), Some(SessionEvent::Ready));
     let Some(SessionEvent::Refused(message, why)) = session.poll() else {
         panic!("it was refused");

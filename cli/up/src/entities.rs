@@ -6,7 +6,7 @@ use crate::grid::Grid;
 use crate::lines::excerpt;
 use crate::query::Parameters;
 use crate::settings::{Protocol, Settings, Source};
-use chatroom_client::entities::{Code, Entities, Filter};
+use chatroom_client::entities::{Entities, Filter};
 use chatroom_client::{Config, Tls};
 use chatroom_entity_protocol::{self as protocol, Access, without_marks};
 use serde_json::{Value, json};
@@ -174,11 +174,7 @@ fn show(clients: &Clients, parameters: &Parameters) -> Answer {
     let entity_type = parameters.text("type")?;
     let key = parameters.text("key")?;
     let summary = client.show(entity_type, key)?;
-    let pending = match client.pending(entity_type, key, "") {
-        // The server has version 0.1.0.
-        Err(error) if error.code == Code::Invalid => Vec::new(),
-        pending => pending?,
-    };
+    let pending = client.pending(entity_type, key, "")?;
     let pending = pending.iter().take(PAGE).map(|work| {
         json!({
             "name": work.name,

@@ -12,8 +12,6 @@ use alloc::vec::Vec;
 
 /// The result of a request that returns no fields.
 pub const OK: &str = outcome::OK;
-/// Begins the reason of a query's `pending`, which unlike a logged call's leaves nothing behind.
-pub const QUERY_RETRIES: &str = "the query is retried: ";
 
 /// The reply to a request. Replies come in any order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

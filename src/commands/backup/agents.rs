@@ -8,7 +8,6 @@ use super::{ATTEMPTS, Backup, Progress, Restore, count, unexpected};
 use crate::commands::client_options::{ClientOptions, failure};
 use crate::people::escape::escape_untrusted;
 use chatroom_agents::backup::{Manifest, import};
-use chatroom_agents::reasons::ALREADY_RESTORED;
 use chatroom_client::{Config, Error, ErrorCode, Frames};
 use chatroom_host::failure::Failure;
 use chatroom_host::output::{print, print_error};
@@ -68,7 +67,8 @@ impl Interruption {
 /// `timeout`, but not before it has tried every server.
 ///
 /// An attempt that was interrupted may have left agents closed to their clients. From then on, a
-/// refusal is transient too if it may come from an outdated table of agents.
+/// refusal to begin is transient too: a server that was down or cut off may have yet to hear of an
+/// agent, or of a higher quota.
 fn with_failover<T>(
     config: &Config,
     timeout: Duration,
@@ -104,7 +104,9 @@ fn with_failover<T>(
         ]
         .contains(&error.code);
         was_interrupted |= is_transient && has_connected;
-        let is_transient = is_transient || was_interrupted && may_be_outdated(&error);
+        let may_be_outdated =
+            transfers == before && matches!(error.code, ErrorCode::Rejected | ErrorCode::Full);
+        let is_transient = is_transient || was_interrupted && may_be_outdated;
         let is_late = transfers == before && tried >= servers.len() && since.elapsed() >= timeout;
         if !is_transient || is_late || transfers == ATTEMPTS {
             return Err(error.into());
@@ -116,13 +118,6 @@ fn with_failover<T>(
         }
         std::thread::sleep(RETRY_PAUSE);
     }
-}
-
-/// Returns whether a server that was down or cut off might refuse in this way, because it has yet
-/// to hear of an agent or of a higher quota.
-fn may_be_outdated(error: &Error) -> bool {
-    error.message.starts_with("this grid has no agent ")
-        || error.message.contains(" has a quota of ")
 }
 
 fn ask(frames: &mut Frames, head: &str, rest: &[u8]) -> Result<Vec<u8>, Error> {
@@ -138,7 +133,7 @@ fn report_success(frames: &mut Frames, config: &Config) {
         .filter_map(|date| date?.duration_since(SystemTime::UNIX_EPOCH).ok())
         .map(|since| since.as_secs().to_string())
         .collect();
-    // Earlier releases refuse this, and the backup is good in any case.
+    // The backup is good even if this fails.
     let _ = ask(
         frames,
         &format!("@grid backup saved {}", seconds.join(" ")),
@@ -282,11 +277,6 @@ const RESTORE_HINT: &str = "a restore needs empty agents like those in the backu
 /// Explains why a restore has failed. A refusal lists the backup's entity types, since neither the
 /// grid's file nor the present code needs to have them all.
 fn restore_failure(why: Interruption, manifest: &Manifest) -> Failure {
-    if matches!(&why, Interruption::Server(error) if error.message.ends_with(ALREADY_RESTORED)) {
-        return why.into_failure(
-            "nothing is left to do, unless you want to discard an agent's later changes with --agent NAME --force",
-        );
-    }
     let types = manifest
         .agents
         .iter()
@@ -307,24 +297,20 @@ fn restore_failure(why: Interruption, manifest: &Manifest) -> Failure {
 
 /// Begins an attempt to restore, and returns whether the data has yet to be uploaded. It has not if
 /// an earlier attempt of this command (`is_retry`) was completed, and only its reply was lost.
-fn begin_restore(frames: &mut Frames, manifest: &Manifest, is_retry: bool) -> Result<bool, Error> {
-    let manifest = manifest.to_bytes();
-    if !is_retry {
-        return ask(frames, "@grid restore begin ", &manifest).map(|_| true);
+fn begin_restore(
+    frames: &mut Frames,
+    manifest: &Manifest,
+    is_retry: bool,
+) -> Result<bool, Interruption> {
+    // Unlike `begin`, `resume` answers `done` instead of an error if the restore is complete.
+    let is_complete = ask(frames, "@grid restore resume ", &manifest.to_bytes())? == b"done";
+    if is_complete && !is_retry {
+        return Err(Failure::denied(
+            "this backup has already been restored here, completely",
+            "nothing is left to do, unless you want to discard an agent's later changes with --agent NAME --force",
+        ).into());
     }
-    match ask(frames, "@grid restore resume ", &manifest) {
-        Err(error) if error.code == ErrorCode::Invalid => resume_at_old_server(frames, &manifest),
-        reply => reply.map(|reply| reply != b"done"),
-    }
-}
-
-/// A translation for servers of version 0.1.0, which don't know `resume`, and say only in words
-/// that a restore is complete.
-fn resume_at_old_server(frames: &mut Frames, manifest: &[u8]) -> Result<bool, Error> {
-    match ask(frames, "@grid restore begin ", manifest) {
-        Err(error) if error.message.contains("already been restored") => Ok(false),
-        reply => reply.map(|_| true),
-    }
+    Ok(!is_complete)
 }
 
 /// Returns a number that no earlier command has had.
@@ -454,7 +440,7 @@ impl Restore {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ErrorCode::{Rejected, Unavailable};
+    use ErrorCode::{Forbidden, Full, Rejected, Unavailable};
     use std::io::Write;
     use std::net::{SocketAddr, TcpListener};
 
@@ -473,17 +459,16 @@ mod tests {
 
     /// Lets `begin` fail with each of `errors` and then succeed, in a grid of three servers. Returns
     /// the outcome and the number of attempts.
-    fn attempt(errors: &[(ErrorCode, &str)]) -> (Result<(), ErrorCode>, usize) {
+    fn attempt(errors: &[ErrorCode]) -> (Result<(), ErrorCode>, usize) {
         let config = Config::new([greeter(), greeter(), greeter()]).unwrap();
         let mut attempts = 0;
         let begin = |_: &mut Frames| {
             attempts += 1;
-            let Some(&(code, message)) = errors.get(attempts - 1) else {
+            let Some(&code) = errors.get(attempts - 1) else {
                 return Ok(());
             };
             let mut error = Error::from(io::Error::other(""));
             error.code = code;
-            error.message = message.into();
             Err(error.into())
         };
         let outcome = with_failover(&config, Duration::MAX, begin, |_, ()| Ok(()));
@@ -496,13 +481,11 @@ mod tests {
 
     #[test]
     fn only_after_an_interruption_do_servers_get_time_to_hear_of_an_agent() {
-        let lost = (Unavailable, "the connection broke");
-        let unknown = (Rejected, "this grid has no agent \"a\"");
-        assert_eq!(attempt(&[lost, unknown, unknown, unknown]), (Ok(()), 5));
-        assert_eq!(attempt(&[unknown]), (Err(Rejected), 1));
         assert_eq!(
-            attempt(&[lost, (Rejected, "a: it has data")]),
-            (Err(Rejected), 2)
+            attempt(&[Unavailable, Rejected, Full, Rejected]),
+            (Ok(()), 5)
         );
+        assert_eq!(attempt(&[Rejected]), (Err(Rejected), 1));
+        assert_eq!(attempt(&[Unavailable, Forbidden]), (Err(Forbidden), 2));
     }
 }

@@ -319,13 +319,9 @@ fn request_failure(what: &str, error: &Error) -> Failure {
             Code::Full,
             "free some space if a disk is named, or else raise the type's attrs.quota or shards; then repeat the command",
         ),
-        (
-            Code::Invalid,
-            "an import needs version 0.1.3 or later on all servers",
-        ),
     ];
     let hint = hints.iter().find(|(code, _)| *code == error.code).map_or(
-        "repeat the command; `chatroom status` shows which servers are up, and whether any is older than 0.1.3",
+        "repeat the command; `chatroom status` shows which servers are up",
         |(_, hint)| hint,
     );
     Failure::denied(escape_untrusted(&format!("{what}: {error}")), hint)

@@ -288,8 +288,7 @@ impl Request {
         Self::entity(Kind::Read, entity_type, key, operation)
     }
 
-    /// Like [`events`](Self::events), but the reply names the history. Servers before version 0.1.1
-    /// answer with [`Code::Invalid`].
+    /// Like [`events`](Self::events), but the reply names the history.
     pub fn events_from(
         entity_type: &str,
         key: &str,

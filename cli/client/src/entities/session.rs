@@ -14,12 +14,12 @@ use super::numbering::{Numbering, Slot};
 use super::reply::take_frame;
 use super::request::{Kind, Request};
 use super::{Code, Error};
+use crate::connection::check_version;
+use crate::error::split_cause;
 use crate::socket::Socket;
 use crate::{Config, Tls};
-use chatroom_entity_protocol::reply::QUERY_RETRIES;
-use chatroom_entity_protocol::{
-    self as protocol, ACCEPTED, GREETING_FRAMES, Inbound, Reply, UnknownCode, limits,
-};
+use chatroom_core::Cause;
+use chatroom_entity_protocol::{self as protocol, ACCEPTED, Inbound, Reply, UnknownCode, limits};
 use link::{Link, Phase};
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -47,6 +47,8 @@ const SWITCH_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval of the first server's health checks, while requests go to another.
 const HEALTH_INTERVAL: Duration = Duration::from_secs(5);
 const HEALTH_TAG: &str = "health";
+/// The protocol's greeting, and a request for the server's version.
+const GREETING_FRAMES: &[u8] = b"5-codes6-status14-@grid entities";
 
 /// Returns how long before a request's timeout `limit` expires to call [`Session::stop_retries`].
 #[must_use]
@@ -64,14 +66,6 @@ fn unawaited(request: &protocol::Request<'_>) -> Vec<u8> {
     push_frame(&mut frame, &request.encode(0));
     frame
 }
-
-/// Goes ahead of a request with a caller, which a server of version 0.1.0 would run without it. This
-/// succeeds only if all servers have a later version, and matches no run.
-const VERSION_CHECK: protocol::Request<'_> = protocol::Request::Recent {
-    entity_type: "-",
-    key: "-",
-    trace: "-",
-};
 
 /// Returns a cheap request that succeeds only if its server reaches all shards of the type in
 /// `message`. A server that is cut off still answers pings.
@@ -134,9 +128,6 @@ struct Open<W> {
     refused_by: Option<usize>,
     /// Whether that server owes a reply to it.
     is_sent: bool,
-    has_caller: bool,
-    /// Whether it owes a reply to the `VERSION_CHECK` that was sent in its place.
-    is_checking: bool,
     /// Whether an earlier attempt may have taken effect.
     is_in_doubt: bool,
     /// Whether its time is too short for a reply to lead to a retry.
@@ -240,8 +231,6 @@ impl<W> Session<W> {
             switched: None,
             refused_by: None,
             is_sent: false,
-            has_caller: !request.caller.is_empty(),
-            is_checking: false,
             is_in_doubt: false,
             is_ending: false,
             reason: None,
@@ -371,13 +360,8 @@ impl<W> Session<W> {
             && let Some(tag) = link.ready.pop_first()
             && let Some(open) = self.open.get_mut(&tag)
         {
-            if open.has_caller && !link.takes_callers {
-                push_frame(&mut batch, &VERSION_CHECK.encode(tag));
-                open.is_checking = true;
-            } else {
-                push_frame(&mut batch, &open.message);
-                open.is_sent = true;
-            }
+            push_frame(&mut batch, &open.message);
+            open.is_sent = true;
             link.owed += 1;
         }
         batch
@@ -435,6 +419,7 @@ impl<W> Session<W> {
         match (link.phase, frame) {
             (Phase::Up, _) => return self.handle_reply(server, now, frame),
             (Phase::Greeting, "codes") => {}
+            (Phase::Greeting, _) if frame.starts_with("status ") => check_version(frame)?,
             (Phase::Greeting, ACCEPTED) => {
                 link.phase = Phase::Up;
                 self.failures.clear();
@@ -462,17 +447,7 @@ impl<W> Session<W> {
             return Ok(());
         };
         open.is_sent = false;
-        let is_check = mem::take(&mut open.is_checking);
         let (code, reason) = match protocol::Outcome::parse(result) {
-            Ok(protocol::Outcome::Ok(_)) if is_check => {
-                link.takes_callers = true;
-                link.ready.insert(tag);
-                return Ok(());
-            }
-            Ok(protocol::Outcome::Error(protocol::Code::Invalid, _)) if is_check => {
-                let reason = "a call with a caller needs version 0.1.1 or later on all servers";
-                (protocol::Code::Unavailable, reason)
-            }
             Ok(protocol::Outcome::Error(protocol::Code::Pending, _))
                 if open.kind == (Kind::Result { waits: false }) =>
             {
@@ -496,8 +471,9 @@ impl<W> Session<W> {
         };
         let Some(code) = Code::from_protocol(code) else {
             // The call is pending at this server.
-            open.is_in_doubt |= !reason.starts_with(QUERY_RETRIES);
-            open.reason = Some(reason.into());
+            let (sentence, cause) = split_cause(reason);
+            open.is_in_doubt |= cause != Some(Cause::QueryRetried);
+            open.reason = Some(sentence.into());
             if !open.is_ending {
                 link.ready.insert(tag);
             }
@@ -562,7 +538,6 @@ impl<W> Session<W> {
             .filter(|(_, open)| open.server == server)
         {
             open.server = next;
-            open.is_checking = false;
             self.links[next].ready.insert(*tag);
             if mem::take(&mut open.is_sent) {
                 open.is_in_doubt = true;

@@ -4,7 +4,6 @@
 mod batches;
 mod cases;
 #[cfg(feature = "client")]
-mod client;
 mod fixture;
 mod harness;
 mod manifest;

@@ -101,7 +101,7 @@ fn act(action: &str) -> (Result<Value>, Option<Value>) {
     (race.call(Call::Do { action }), race.stored())
 }
 
-pub(crate) fn ranking() -> Ranking {
+fn ranking() -> Ranking {
     ["zoe", "ann", "max"]
         .map(String::from)
         .into_iter()

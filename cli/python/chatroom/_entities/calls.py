@@ -14,7 +14,7 @@ from time import monotonic
 from typing import Any, NamedTuple
 
 from .._connection import Connection
-from .._errors import Error, RejectedError, UnavailableError, UncertainError
+from .._errors import Cause, Error, RejectedError, UnavailableError, UncertainError, split_cause
 from .._link import Call, Core, Link, Repeat
 from .._request import Kind, Request
 from .._steps import Driver, Steps
@@ -29,9 +29,6 @@ _MAX_IN_FLIGHT = protocol.MAX_MAILBOX
 _WINDOW = 1024
 # A write ends with the request that takes it beyond this many bytes.
 _MAX_WRITE = 256 << 10
-# A request that changes nothing, and that a server before version 0.1.1 finds invalid.
-_PROBE_TAG = "probe"
-_PROBE = f"recent\t{_PROBE_TAG}\t-\t-\t-".encode()
 # In seconds: how often draining connections are read, and how long a shared client stays with a server at least.
 _DRAIN_INTERVAL = 0.005
 _MIN_STAY = 0.25
@@ -47,8 +44,6 @@ class Message(NamedTuple):
     verb: str
     fields: list[str]
     kind: Kind
-    # Whether it must not reach a server before version 0.1.1, which would run a call without its caller.
-    is_new: bool = False
     # Whether it is repeated after `pending`.
     waits: bool = True
     idempotency_key: str | None = None
@@ -89,8 +84,6 @@ class Calls(Core):
         self._arrived_at = 0.0
         # When to leave a server that could not serve a call, and why. Other calls may finish until then.
         self._leave_at, self._complaint = math.inf, ""
-        # Whether that exchange's server has been asked if it knows new requests, and has said that it does.
-        self._is_probed = self._knows_new = False
 
     def __reduce__(self) -> tuple[Any, ...]:
         # A copy with the same identity would get the results of the original's calls.
@@ -153,7 +146,6 @@ class Calls(Core):
         def attempt(connection: Connection) -> Steps[None]:
             if self._exchange is None or self._exchange.connection is not connection:
                 self._sent, self._leave_at = {}, math.inf
-                self._is_probed = self._knows_new = False
                 self._connections += 1
                 self._arrived_at = monotonic()
                 self._exchange = Exchange(connection)
@@ -213,9 +205,7 @@ class Calls(Core):
     def _handle_replies(self, exchange: Exchange, sent: dict[str, _CallRequest], own: Request | None) -> None:
         while exchange.replies:
             reply = exchange.replies.popleft()
-            if reply.tag == _PROBE_TAG and exchange is self._exchange:
-                self._handle_probe(reply)
-            elif (request := sent.pop(reply.tag, None)) is not None:
+            if (request := sent.pop(reply.tag, None)) is not None:
                 self._handle(request, reply)
                 if request.outcome is not None and request is not own:
                     request.driver.wake()
@@ -258,12 +248,6 @@ class Calls(Core):
             oldest = oldest_by_lane.setdefault(request.lane, request.number)
             if request.awaited is exchange or request.is_ending or self._is_draining(request):
                 continue
-            if request.message.is_new and not self._knows_new:
-                # An interrupt may have kept the first probe from being sent.
-                if not self._is_probed or not (exchange.unanswered or messages):
-                    self._is_probed = True
-                    messages.append(_PROBE)
-                continue
             # A caller that gives up withdraws first. So either it sees the doubt, or nothing is sent.
             request.doubts += 1
             if not request.is_pending():
@@ -284,16 +268,6 @@ class Calls(Core):
             text += b"\t%b\t%d\t%d\t%b" % (*identity, "\t".join(message.lineage).encode())
         return text.rstrip(b"\t")
 
-    def _handle_probe(self, reply: Reply) -> None:
-        # Any other error comes from a server that knows the request.
-        self._knows_new = reply.code != protocol.INVALID
-        if self._knows_new:
-            return
-        self._leave_soon("callers, `start`, `result` and `find` need version 0.1.1 on all servers")
-        for driver in self.callers[:]:
-            if isinstance(driver.request, _CallRequest) and driver.request.message.is_new:
-                driver.request.hindrance = self._complaint
-
     def _leave_soon(self, complaint: str) -> None:
         self._leave_at = min(self._leave_at, monotonic() + self.link.call.attempt_timeout)
         self._complaint = complaint
@@ -306,9 +280,10 @@ class Calls(Core):
         elif reply.code == protocol.PENDING and not request.message.waits:
             request.finish(UncertainError(f"no result yet: {reply.body}".removesuffix(": ")))
         elif reply.code == protocol.PENDING:
-            if reply.body.startswith(protocol.QUERY_RETRIES):
+            sentence, cause = split_cause(reply.body)
+            if cause is Cause.QUERY_RETRIED:
                 request.doubts -= 1
-            request.awaited, request.hindrance = None, reply.body
+            request.awaited, request.hindrance = None, sentence
         elif reply.code == UnavailableError.code and request.is_ending:
             request.doubts -= 1
         elif reply.code in (UnavailableError.code, UncertainError.code):

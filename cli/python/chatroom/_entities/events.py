@@ -15,7 +15,7 @@ from .._steps import Steps
 from .._stream import StreamCore
 from . import wire
 from .exchange import Exchange
-from .protocol import EVENTS, INVALID, OK
+from .protocol import EVENTS, OK
 from .proxy import type_name
 
 _POSITION = re.compile(r"([0-9]{1,20})@([!-~]*)")
@@ -47,8 +47,6 @@ class SubscriptionCore(StreamCore[EntityEvent]):
             raise InvalidError(str(error)) from None
         # The number up to which events were received. `None` stands for the entity's latest event.
         self._after: int | None = after
-        # Whether the open or next request leaves the history out, for servers before version 0.1.1.
-        self._is_plain = False
         # Whether a server has said that it can't serve. From then on silence does not mean that there are no events,
         # so the open or next request is a probe, which a working server answers at once.
         self._is_probing = False
@@ -100,8 +98,6 @@ class SubscriptionCore(StreamCore[EntityEvent]):
                 raise error
             if self._is_probing:
                 self._is_probing = False
-            elif reply.code == INVALID and not self._is_plain:
-                self._is_plain = True
             elif reply.code != OK:
                 raise reply.error()
             elif self._accept(reply.body):
@@ -110,15 +106,13 @@ class SubscriptionCore(StreamCore[EntityEvent]):
     def _request(self) -> bytes:
         if self._is_probing:
             return f"{self._head}\tnow".encode()
-        history = "" if self._is_plain else f"@{self._history}"
-        return f"{self._head}\t{'now' if self._after is None else self._after}{history}".encode()
+        return f"{self._head}\t{'now' if self._after is None else self._after}@{self._history}".encode()
 
     def _accept(self, reply: str) -> bool:
         """Takes in a reply. Returns false if it has merely named the history, without waiting for events."""
         position, *texts = reply.split("\t")
         last, _, history = position.partition("@")
         is_answer = bool(texts) or not history or self._after is None
-        self._is_plain = False
         try:
             numbered = enumerate(texts, int(last) - len(texts) + 1)
             self._received.extend([EntityEvent(number, json.loads(text)) for number, text in numbered])

@@ -52,8 +52,6 @@ NOT_FOUND = "not-found"
 CANCELLED = "cancelled"
 TIMEOUT = "timeout"
 PENDING = "pending"
-# Begins the reason of a query's `PENDING`, which unlike a logged call's leaves nothing behind.
-QUERY_RETRIES = "the query is retried: "
 
 # The origins of a call.
 CLIENT = "client"

@@ -7,7 +7,7 @@ import re
 import sys
 from typing import Any, NamedTuple
 
-from .._errors import RejectedError, UnavailableError, UncertainError
+from .._errors import UnavailableError, UncertainError
 from .._request import Kind
 from .._steps import Driver, Steps
 from .._turns import Turns
@@ -40,14 +40,7 @@ class Requester:
 
     def call(self, invocation: Invocation, options: Options) -> Steps[Any]:
         """Calls a handler, and returns its result."""
-        message = call_message(protocol.CALL, invocation, options)
-        try:
-            reply = yield from self._ask(message)
-        except RejectedError:
-            if invocation.arguments == message.fields[-1]:
-                raise
-            # Servers of 0.1.0 compare a retry byte for byte, and an older client may have made the first attempt.
-            reply = yield from self._ask(message._replace(fields=[*message.fields[:-1], invocation.arguments]))
+        reply = yield from self._ask(call_message(protocol.CALL, invocation, options))
         return invocation.load_value(reply)
 
     def submit(self, invocation: Invocation, options: Options) -> Steps[None]:
@@ -61,7 +54,7 @@ class Requester:
                 raise wire.expected("a number of seconds, at least 0, or None", timeout, "timeout")
             key = wire.name(options.idempotency_key, "id")
             fields = [invocation.type, invocation.key, key, "0" if timeout == 0 else "1", _caller(options)]
-        message = Message("result", fields, Kind.READ, is_new=True, waits=timeout != 0)
+        message = Message("result", fields, Kind.READ, waits=timeout != 0)
         try:
             reply = yield from self._ask(message, timeout)
         except UnavailableError as error:
@@ -71,7 +64,7 @@ class Requester:
 
     def find(self, query: Query, limit: int, after: str) -> Steps[Page]:
         """Returns a page, which may be short or empty though it is not the last."""
-        reply = yield from self._ask(Message("find", query.request(limit, after), Kind.READ, is_new=True))
+        reply = yield from self._ask(Message("find", query.request(limit, after), Kind.READ))
         cursor, *keys = reply.split("\t")
         return Page([key for key in keys if key], cursor or None)
 
@@ -97,14 +90,12 @@ def call_message(verb: str, invocation: Invocation, options: Options) -> Message
     """Returns a `call` or `submit`, or raises `InvalidError`."""
     key = options.idempotency_key
     with checking():
-        caller = _caller(options)
         return Message(
             verb,
             [invocation.type, invocation.key, invocation.handler, invocation.from_client().arguments],
             Kind.WRITE,
-            is_new=bool(caller) or verb != protocol.CALL,
             idempotency_key=None if key is None else wire.name(key, "idempotency_key"),
-            lineage=(caller, _trace(options.traceparent)),
+            lineage=(_caller(options), _trace(options.traceparent)),
         )
 
 

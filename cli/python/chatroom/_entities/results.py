@@ -46,7 +46,7 @@ def error_for(code: str, reason: str) -> _errors.Error:
     for kind in (Refused, FailedError, NotFoundError):
         if kind.code == code:
             return kind(reason)
-    return _errors.parse(f"{code} {reason}", has_codes=True)
+    return _errors.parse(f"{code} {reason}")
 
 
 class Result(Generic[T_co]):

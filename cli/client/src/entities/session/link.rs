@@ -28,8 +28,6 @@ pub(super) struct Link {
     /// The session's own requests to send: at most a `cancel` for each reply that is owed, and a
     /// health check.
     pub(super) control: Vec<String>,
-    /// Whether the server has passed the `VERSION_CHECK`.
-    pub(super) takes_callers: bool,
     /// The beginning of a frame.
     pub(super) input: Vec<u8>,
     /// The number of replies that the server owes, including those to abandoned requests.

@@ -68,7 +68,14 @@ impl Script {
     fn accept(&mut self, server: u16) {
         self.expect_greeting(server);
         self.reply("codes");
+        self.report_version("0.1.6");
         self.reply("entities");
+    }
+
+    fn report_version(&mut self, version: &str) {
+        let mut frame = Vec::new();
+        push_frame(&mut frame, &format!("status id=0 version={version} up=[0]"));
+        self.session.receive(self.server, self.now, Ok(&frame));
     }
 
     fn reply(&mut self, text: &str) {
@@ -107,9 +114,14 @@ fn replies_come_in_any_order() {
 
 #[test]
 fn a_retried_call_ends_as_unavailable_only_if_the_server_drops_it() {
-    for (is_query, expected) in [(true, Code::Unavailable), (false, Code::Uncertain)] {
+    for (reason, is_query, expected) in [
+        ("later [query-retried]", true, Code::Unavailable),
+        ("later [query-retried]", false, Code::Uncertain),
+        // As a server of 0.1.6 says it.
+        ("the query is retried: later", true, Code::Unavailable),
+    ] {
         let (mut script, outcome, frame) = Script::sent(1, call());
-        let pending = format!("1\tpending\t{QUERY_RETRIES}later");
+        let pending = format!("1\tpending\t{reason}");
         script
             .session
             .handle_reply(0, script.now, &pending)
@@ -308,26 +320,25 @@ fn a_session_says_goodbye_unless_a_copy_of_a_call_may_still_arrive() {
 }
 
 #[test]
-fn a_caller_is_sent_only_to_a_server_that_would_not_ignore_it() {
-    const CHECK: &str = "14-recent 1 - - -";
-    let request = || Request::submit("A", "k", "h", "{}", "x")?.with_lineage("ann", "t");
-    let (mut script, outcome, frame) = Script::sent(2, request().unwrap());
-    assert_eq!(frame, CHECK);
-    script.reply("1 invalid request");
-    script.accept(2);
-    assert_eq!(script.next(), CHECK);
-    script.reply("1 ok");
-    assert_eq!(script.next(), "29-submit 1 A k h {} x 0 0 ann t");
-    script.hang_up();
-    assert_eq!(script.next(), CHECK);
-    script.hang_up();
-    script.accept(2);
-    assert_eq!(script.next(), CHECK);
-    assert!(outcome.try_recv().is_err());
+fn a_server_that_is_too_old_gets_no_request() {
+    let mut script = Script::new(1);
+    let outcome = script.submit(call());
+    script.expect_greeting(1);
+    script.reply("codes");
+    script.report_version("0.1.5");
+    let message = "127.0.0.1:1: the server runs version 0.1.5: expected 0.1.6 or later";
+    assert_eq!(
+        outcome.try_recv(),
+        Ok(Err(Error::new(Code::Invalid, message)))
+    );
+    assert_eq!(script.next(), "idle");
+}
 
-    let (mut script, outcome, _) = Script::sent(1, request().unwrap());
-    script.session.abandon(1, BACKOFF);
-    assert_eq!(code(&outcome), Code::Unavailable);
+#[test]
+fn a_call_carries_its_caller_and_trace() {
+    let request = Request::submit("A", "k", "h", "{}", "x").unwrap();
+    let (_, _, frame) = Script::sent(1, request.with_lineage("ann", "t").unwrap());
+    assert_eq!(frame, "29-submit 1 A k h {} x 0 0 ann t");
 }
 
 #[test]
