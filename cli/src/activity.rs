@@ -16,8 +16,6 @@ pub(crate) struct ActivityReport {
     answered: u64,
     unsent: u64,
     #[serde(default)]
-    pub(crate) weakened: u64,
-    #[serde(default)]
     pub(crate) refusing: u64,
     #[serde(default)]
     pub(crate) stalled: u64,
@@ -32,7 +30,6 @@ impl ActivityReport {
             sent: activity.sent,
             answered: activity.answered,
             unsent: activity.unsent,
-            weakened: activity.weakened,
             refusing: activity.refusing,
             stalled: activity.stalled,
         })
@@ -45,7 +42,6 @@ impl ActivityReport {
         self.sent += other.sent;
         self.answered += other.answered;
         self.unsent += other.unsent;
-        self.weakened += other.weakened;
         self.refusing += other.refusing;
         self.stalled += other.stalled;
         self

@@ -18,9 +18,7 @@ use chatroom_sim::generate::Profile;
 use chatroom_sim::observer::Violation;
 use chatroom_sim::plan::{MAX_TEXT, Plan};
 use chatroom_sim::shrink::Budget;
-use chatroom_sim::subject::{
-    AnySubject, Subject, judge, parse_saved, record, run_seed, shrink_plan,
-};
+use chatroom_sim::subject::{AnySubject, Subject, judge, record, run_seed, shrink_plan};
 use chatroom_sim::trace::Recorder;
 use chatroom_sim::view::Page;
 use chatroom_simulation::advice::{announce_shrinking, report_waivers, skipped_purpose};
@@ -169,7 +167,7 @@ pub fn read_plan(subject: &dyn AnySubject, path: &Path, program: &str) -> Result
         .map_err(|error| {
             Failure::denied(format!("cannot read {}: {error}", path.display()), &hint)
         })?;
-    let plan = parse_saved(subject, &text)
+    let plan = Plan::parse(&text)
         .map_err(|error| Failure::denied(format!("{}: {error}", path.display()), &hint))?;
     for line in subject.advice(&plan) {
         print_error(format!("warning: {}: {line}\n", path.display()).as_bytes());

@@ -13,7 +13,7 @@ use chatroom_sim::generate::Profile;
 use chatroom_sim::linearizability::UNDECIDED;
 use chatroom_sim::subject::{AnySubject, sweep_seed};
 use chatroom_sim::sweep::{SEEDS_FOR_ALL_CASES, Sweep, SweepReport};
-use chatroom_simulation::advice::{warn_of_activity, warn_of_stalls, warn_of_undecided};
+use chatroom_simulation::advice::{warn_of_refusals, warn_of_stalls, warn_of_undecided};
 use clap::Args;
 use groups::{Group, Groups};
 use indicatif::{ProgressBar, ProgressStyle};
@@ -197,7 +197,7 @@ impl ShardReport {
         // Users' scripts compare the whole standard output of a passing sweep.
         if let Some(activity) = &self.activity {
             print_error(activity.to_string().as_bytes());
-            warn_of_activity(activity.weakened, activity.refusing);
+            warn_of_refusals(activity.refusing);
             warn_of_stalls(activity.stalled);
         }
         print_error(self.waivers.describe(self.seeds).as_bytes());

@@ -52,9 +52,6 @@ pub struct Activity {
     pub answered: u64,
     /// The number of requests that never left their clients, for lack of a working connection.
     pub unsent: u64,
-    /// The number of seeds that lost aimed faults and steady requests, because the subject edits the
-    /// [generated](crate::generate) plans.
-    pub weakened: u64,
     /// The number of runs in which the servers refused every request after they should have
     /// recovered. Only a checker that understands the replies can count these.
     pub refusing: u64,
@@ -70,7 +67,6 @@ impl Activity {
             sent: 0,
             answered: 0,
             unsent: 0,
-            weakened: 0,
             refusing: 0,
             stalled: 0,
         }
@@ -103,7 +99,6 @@ impl Activity {
         self.sent += other.sent;
         self.answered += other.answered;
         self.unsent += other.unsent;
-        self.weakened += other.weakened;
         self.refusing += other.refusing;
         self.stalled += other.stalled;
     }

@@ -144,7 +144,6 @@ impl Failure {
     }
 
     /// Like [`of_violation`](Self::of_violation), but with any budget.
-    #[doc(hidden)]
     pub fn within(
         subject: &dyn AnySubject,
         (seed, profile): (u64, Profile),

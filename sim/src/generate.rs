@@ -2,40 +2,33 @@
 //! and a quiet period in which the servers must recover.
 //!
 //! Every protocol gets its faults from this generator. The protocol's [`Commands`] supply the
-//! workload, and say which failures it claims to tolerate. The seed chooses one of six schedules:
+//! workload and its [`FaultModel`]. The seed chooses one of six schedules:
 //!
 //! - *Scattered*: independent faults of all kinds overlap for a few seconds.
 //! - *Storm*: crashes, pauses and partitions come in rounds, with time for progress between them.
 //! - *Majority*: only a bare majority is connected, and its members are exchanged.
 //! - *Interruptions*: whoever sends one kind of message leaves such a majority, with a backlog.
-//! - *Rollback*: one disk is restored from an old image, if [`Commands::notices_old_disks`].
-//! - *Small*: a few conflicting requests meet faults between single messages, if the workload
-//!   has [`Commands::SMALL_RUNS`]. The seed tries several such runs, and keeps the first that fails.
+//! - *Rollback*: one disk is restored from an old image, if [`FaultModel::notices_old_disks`].
+//! - *Small*: a few conflicting requests meet faults between single messages. The seed tries
+//!   [several such runs](Commands::SMALL_RUNS), and keeps the first that fails.
 //!
-//! A [subject](crate::subject) completes all but scattered plans in a *trial run*, in which clients
-//! send a steady stream of requests. The trial run also injects faults that coincide with state
-//! changes such as elections, and may make the links lossy. These requests and faults are then added to
-//! the plan as ordinary changes.
-//!
-//! [`Subject::plan`](crate::subject::Subject::plan) can safely filter out the faults that its
-//! protocol does not tolerate. If it removes or alters a change, there is no trial run. Otherwise it
-//! is called again after the trial run, and the generator then returns the completed plan for it to
-//! filter. A sweep warns of the faults that it loses in this way, so it is better to state your
-//! limits in [`Commands`]. It also warns if the generator ran on another thread, which rules out a
-//! trial run.
+//! The generator returns a [`Draft`]. A [subject](crate::subject) completes all but scattered drafts
+//! in a *trial run*, in which clients send a steady stream of requests. The trial run also injects
+//! faults that coincide with state changes such as elections, and may make the links lossy. These
+//! requests and faults are then added to the plan as ordinary changes.
 
 mod aim;
 mod data_loss;
 mod draft;
 mod early;
 mod exchanges;
+mod fault_model;
 mod faults;
 mod interruptions;
 mod lossy;
 mod majority;
 mod messages;
 mod nemesis;
-mod power_cuts;
 mod profile;
 mod race;
 mod rounds;
@@ -47,7 +40,8 @@ mod stretch;
 mod traffic;
 pub(crate) mod trial;
 
-pub(crate) use draft::NOTE as TRIAL_RUN_NOTE;
+pub use draft::Draft;
+pub use fault_model::FaultModel;
 pub use faults::add_fault;
 pub use profile::{Families, Profile};
 
@@ -58,20 +52,21 @@ use crate::plan::{
 };
 use crate::random::Choice;
 use chatroom_machine::{Duration, Instant, ListenerId};
-use draft::Tactic;
+use draft::{Finish, Tactic, Trial};
 use schedule::Schedule;
 
 /// A millisecond in microseconds, the unit of a [`PlanBuilder`]'s times.
 pub const MS: u64 = 1000;
-/// When the warm-up ends, in microseconds. The servers start during the warm-up, and faults begin
-/// after it, unless the workload [tolerates early ones](Commands::tolerates_early_faults).
+/// When the warm-up ends, in microseconds. The servers start during the warm-up, and all but the
+/// [early faults](FaultModel::early_faults) begin after it.
 pub const WARM_UP: u64 = 1_000 * MS;
 /// The longest time between the heal and the start of a host that is still dead.
 const REVIVAL: u64 = 200 * MS;
 /// How long a run continues after all faults have ended, in microseconds. This is the deadline for
 /// liveness properties.
 pub const END: u64 = 4_500 * MS;
-/// The default of [`Commands::recovery_time`], for which the lengths of faults are chosen.
+/// The default of [`FaultModel::recovery_time`], for which the lengths of faults are chosen. It is
+/// enough to replace broken links at the default timeouts, and to elect a leader after many split votes.
 const RECOVERY_TIME: Duration = Duration::from_millis(4_000);
 
 /// A protocol's workload, and the failures that it claims to tolerate.
@@ -84,12 +79,17 @@ pub trait Commands {
     const NAME: &'static str;
     /// The listener that clients connect to.
     const LISTENER: ListenerId;
-    /// Unless this is 0, some seeds try small runs: this many with three servers, and fewer with more.
+    /// Some seeds try small runs: this many with three servers, and fewer with more. 0 turns them off.
     ///
     /// A small run has no steady clients, and none of the [`add_requests`](Self::add_requests).
     /// Instead, client 0 of each host connects when it has a [`small_request`](Self::small_request)
     /// to send. The last of those read at every server, before and after a restart.
-    const SMALL_RUNS: u8 = 0;
+    const SMALL_RUNS: u8 = 10;
+
+    /// Returns the faults that the protocol claims to tolerate.
+    fn faults(&self) -> FaultModel {
+        FaultModel::default()
+    }
 
     /// Returns `count` valid requests for client `number`, each ending in a newline. The generator
     /// sends some requests just before a crash. To keep the servers busy, it also sends up to 600
@@ -107,65 +107,10 @@ pub trait Commands {
         self.burst(0, choice, 1)
     }
 
-    /// Returns whether faults may also strike during the warm-up, from the first moment on.
-    fn tolerates_early_faults(&self) -> bool {
-        false
-    }
-
     /// Returns how many clients of each host, numbered from 0, send requests steadily and reconnect
     /// after a restart. A client slows down while its requests are unanswered.
     fn steady_clients(&self) -> u8 {
         1
-    }
-
-    /// Returns whether disks should also fill up, fail to sync, and hang while their server keeps
-    /// running. If false, a protocol still gets power cuts, slow disks, and hangs of up to 300
-    /// ms that end in a crash.
-    fn has_volumes(&self) -> bool {
-        false
-    }
-
-    /// Returns whether servers detect that a disk was replaced by an older copy. If so, plans may
-    /// restore an old image of a disk.
-    fn notices_old_disks(&self) -> bool {
-        false
-    }
-
-    /// Returns whether a cluster of three or more servers survives damage to one server's files.
-    fn tolerates_damaged_files(&self) -> bool {
-        false
-    }
-
-    /// Returns how many times in one run a server may come back with an empty disk.
-    fn tolerated_disk_losses(&self) -> u8 {
-        0
-    }
-
-    /// Returns how many servers may be down at once, if there is a limit. A fault that would crash
-    /// or stop one more does nothing. Paused and partitioned servers do not count.
-    fn tolerated_outages(&self) -> Option<u16> {
-        None
-    }
-
-    /// Returns how many of `hosts` servers must be running for progress, by default a majority. Some
-    /// plans leave the others down for good.
-    fn needed_servers(&self, hosts: u16) -> u16 {
-        hosts / 2 + 1
-    }
-
-    /// Returns whether messages between servers may be lost, duplicated and reordered within a
-    /// session. The servers must frame their messages as the core does. In a plan, these faults are
-    /// values of [`Change::Damage`].
-    fn tolerates_unreliable_messages(&self) -> bool {
-        false
-    }
-
-    /// Returns how long servers may need to recover from a fault. If that is more than the default
-    /// of 4 seconds, the generator stretches the period of faults, with all that the workload has
-    /// put into it, so that some faults last about as long. It does not extend the time after the
-    /// heal.
-    fn recovery_time(&self) -> Duration {
-        RECOVERY_TIME
     }
 
     /// Adds the operator's actions after `host` has come back with an empty disk at the time `at`.
@@ -174,11 +119,6 @@ pub trait Commands {
         Self: Sized,
     {
         let _ = (builder, host, at);
-    }
-
-    /// Returns whether servers may leave and join the grid while it runs.
-    fn can_resize(&self) -> bool {
-        false
     }
 
     /// Returns the command that makes a server exit as if it were killed, if there is one.
@@ -224,17 +164,18 @@ pub struct PlanBuilder<'a, C> {
     /// When all faults end.
     pub heal: u64,
     is_small: bool,
+    faults: FaultModel,
     commands: &'a C,
 }
 
-/// Generates the plan for a seed. `setup` is called once the plan's network settings and phases are
+/// Generates the draft for a seed. `setup` is called once the plan's network settings and phases are
 /// set. It may add to the plan, and returns the workload.
 #[must_use]
-pub fn generate<C: Commands>(
+pub fn generate<'a, C: Commands + 'a>(
     seed: u64,
     profile: Profile,
     setup: impl FnOnce(&mut Plan, Families, Choice) -> C,
-) -> Plan {
+) -> Draft<'a> {
     let choice = Choice::seed(seed).on(C::NAME);
     let schedule = Schedule::draw::<C>(profile, choice);
     let is_bare = matches!(schedule, Schedule::Majority | Schedule::Interruptions);
@@ -256,12 +197,12 @@ pub fn generate<C: Commands>(
 
 /// Like [`generate`], but with a fixed number of `hosts`.
 #[must_use]
-pub fn generate_for<C: Commands>(
+pub fn generate_for<'a, C: Commands + 'a>(
     hosts: u16,
     seed: u64,
     profile: Profile,
     setup: impl FnOnce(&mut Plan, Families, Choice) -> C,
-) -> Plan {
+) -> Draft<'a> {
     let choice = Choice::seed(seed).on(C::NAME);
     let mut families = Families::of(profile, choice.on("families"));
     let mut schedule = Schedule::draw::<C>(profile, choice);
@@ -281,17 +222,21 @@ pub fn generate_for<C: Commands>(
     plan.phases.heal = Instant::from_micros(heal);
     network(&mut plan, families, choice.on("net"));
     let commands = setup(&mut plan, families, choice);
-    let may_roll_back = families.crash && commands.notices_old_disks();
+    let faults = commands.faults();
+    faults.restrict(&mut plan.net);
+    let may_roll_back = families.and(faults.families).crash && faults.notices_old_disks;
     if may_roll_back && schedule.yields_to_rollback(choice) {
         schedule = Schedule::Rollback;
         schedule.adjust(&mut families, profile, choice);
     }
+    let families = families.and(faults.families);
     let mut builder = PlanBuilder {
         plan,
         families,
         choice,
         heal,
         is_small,
+        faults,
         commands: &commands,
     };
     let can_aim = !matches!(schedule, Schedule::Scattered | Schedule::Rollback);
@@ -319,7 +264,8 @@ pub fn generate_for<C: Commands>(
             absentees.contains(&host) && !loses_data,
             !is_scattered && !is_small,
         );
-        if is_scattered && commands.has_volumes() {
+        // A server exits if its disk fails.
+        if is_scattered && faults.has_volumes && faults.families.crash {
             let choice = choice.on("disks").at(host.0.into());
             let disk = DiskFamilies::of(profile, choice.on("families"));
             add_disk_faults(&mut builder.plan, host, disk, choice);
@@ -357,30 +303,35 @@ pub fn generate_for<C: Commands>(
     let scale = builder.stretch();
     builder.connect_clients();
     builder.add_notes();
-    let added = draft::submitted(choice, hosts);
-    if !added.is_empty() {
-        builder.plan.events.extend_from_slice(&added);
-        builder.replace_disks(&added);
-        builder.plan.events.sort_by_key(|event| event.at);
-    }
-    if !commands.has_volumes() {
-        power_cuts::withhold(&mut builder.plan);
-    }
-    if let Some(tactic) = tactic {
-        builder.plan.add_note(draft::NOTE, trial::note(profile));
-        // Drawing them advances a workload's counters, which must not depend on who asks for the plan.
-        let requests = builder.steady_requests();
-        draft::offer(|| draft::Draft {
+    let Some(tactic) = tactic else {
+        return builder.plan.into();
+    };
+    let trial = Trial {
+        choice,
+        tactic,
+        has_message_faults,
+        disk_losses,
+        scale,
+        requests: builder.steady_requests(),
+    };
+    let PlanBuilder { plan, heal, .. } = builder;
+    let finish: Finish<'a> = Box::new(move |plan, added| {
+        let mut builder = PlanBuilder {
+            plan,
+            families,
             choice,
-            plan: builder.plan.clone(),
-            tactic,
-            has_message_faults,
-            disk_losses,
-            scale,
-            requests,
-        });
+            heal,
+            is_small,
+            faults,
+            commands: &commands,
+        };
+        builder.add_trial_run(added);
+        builder.plan
+    });
+    Draft {
+        plan,
+        trial: Some((trial, finish)),
     }
-    builder.plan
 }
 
 fn network(plan: &mut Plan, families: Families, choice: Choice) {
@@ -436,7 +387,7 @@ impl<C: Commands> PlanBuilder<'_, C> {
         !self.commands.burst(0, choice, 1).is_empty()
     }
 
-    /// Adds the notes that the engine reads. Saved plans without them run as they always have.
+    /// Adds the notes that the engine reads.
     fn add_notes(&mut self) {
         if self.families.crash {
             self.plan.add_note(SPLIT_BATCHES_NOTE, 500);
@@ -444,7 +395,7 @@ impl<C: Commands> PlanBuilder<'_, C> {
         if self.plan.net.repaired().is_some() {
             self.plan.add_note(HEAL_NET_NOTE, 1);
         }
-        if let Some(most) = self.commands.tolerated_outages() {
+        if let Some(most) = self.faults.most_down {
             self.plan.add_note(MOST_DOWN_NOTE, most);
         }
     }
@@ -474,7 +425,7 @@ impl<C: Commands> PlanBuilder<'_, C> {
     fn draw_absentees(&self) -> Vec<Host> {
         let choice = self.choice.on("absentees");
         let hosts = self.plan.hosts;
-        let spare = hosts.saturating_sub(self.commands.needed_servers(hosts));
+        let spare = hosts.saturating_sub(self.faults.needed_servers(hosts));
         if spare == 0 || !choice.chance(200) {
             return Vec::new();
         }

@@ -355,6 +355,7 @@ fn without_host(plan: &mut Plan, gone: Host) {
             | Change::Reset(each)
             | Change::HalfOpen(each)
             | Change::Damage(each, _)
+            | Change::Message(each, _)
             | Change::Buffer(each, _) => direction(each),
             Change::Open(each, _)
             | Change::Say(each, _)

@@ -8,12 +8,9 @@ pub use erased::erased;
 
 use crate::engine::flood::FLOOD;
 use crate::engine::{Engine, INVARIANT, Outcome, World};
-use crate::generate::{Profile, TRIAL_RUN_NOTE, trial};
+use crate::generate::{Draft, Profile, trial};
 use crate::observer::{Observer, Violation};
-use crate::plan::{
-    FLOOD_LIMIT_NOTE, HEAL_NET_NOTE, INVARIANT_INTERVAL_NOTE, LOSES_DISKS_NOTE, Phases, Plan,
-    PlanError, SAVED_FOR_NOTE, SPLIT_BATCHES_NOTE, fault,
-};
+use crate::plan::{FLOOD_LIMIT_NOTE, INVARIANT_INTERVAL_NOTE, Phases, Plan, PlanError};
 use crate::shrink::{Budget, Meter, Shrunk, shrink, shrink_before};
 use crate::sometimes::Sometimes;
 use crate::sweep::Verdict;
@@ -28,11 +25,10 @@ pub trait Subject {
     /// The checker, which observes a run and reports violations of the protocol's properties.
     type Judge: Observer<<Self::World as World>::Machine>;
 
-    /// Returns the plan of a seed. It must be within bounds and accepted by
-    /// [`prepare`](Self::prepare). This may be called [several times](crate::generate) for one seed.
-    ///
-    /// The result may still lack its trial run, so save the plan of [`AnySubject::plan`] instead.
-    fn plan(&self, seed: u64, profile: Profile) -> Plan;
+    /// Returns the draft of a seed's plan, which [`AnySubject::plan`] completes. It comes from the
+    /// [generator](crate::generate), or from `plan.into()`. Its plan must be within bounds and
+    /// accepted by [`prepare`](Self::prepare).
+    fn draft(&self, seed: u64, profile: Profile) -> Draft<'_>;
 
     /// Creates the world and the checker for a plan.
     ///
@@ -69,7 +65,6 @@ pub trait Subject {
     }
 
     /// Returns whether its user can call `Simulation::early_faults`, so that a report may advise that.
-    #[doc(hidden)]
     fn offers_quiet_start(&self) -> bool {
         false
     }
@@ -92,19 +87,15 @@ pub trait Subject {
 /// A type-erased [`Subject`], so that sweeps, the shrinker and the command line are compiled once
 /// for all protocols.
 pub trait AnySubject {
-    /// Returns [`Subject::plan`], extended with the changes from [a trial run](crate::generate).
+    /// Returns the plan of a seed: its [draft](Subject::draft), with the changes from [a trial
+    /// run](crate::generate).
     fn plan(&self, seed: u64, profile: Profile) -> Plan;
 
-    /// Returns `plan` extended with the changes from a trial run, or `None` if it needs no trial
-    /// run.
-    #[doc(hidden)]
-    fn after_trial_run(&self, plan: &Plan) -> Option<Plan> {
-        let _ = plan;
-        None
-    }
-
-    /// Returns the [`verdict`](Self::verdict) on the [`plan`](Self::plan) of a seed.
-    #[doc(hidden)]
+    /// Returns the [`verdict`](Self::verdict) on the [`plan`](Self::plan) of a seed. A subject that
+    /// [checks its trial runs](Subject::checks_trial_runs) mostly needs only one run for that.
+    ///
+    /// # Errors
+    /// The seed's plan is out of bounds.
     fn seed_verdict(&self, seed: u64, profile: Profile) -> Result<Verdict, PlanError> {
         self.verdict(&self.plan(seed, profile))
     }
@@ -127,21 +118,21 @@ pub trait AnySubject {
     ///
     /// # Errors
     /// The plan is out of bounds, or unsuitable for this protocol.
-    fn record(&self, plan: &Plan) -> Result<(Recorder, Option<Violation>), PlanError>;
+    fn record(&self, plan: &Plan) -> Result<(Recorder, Option<Violation>), PlanError> {
+        self.record_with(plan, Recorder::default())
+    }
 
     /// Like [`record`](Self::record), with an empty recorder that may keep only an excerpt.
-    #[doc(hidden)]
+    ///
+    /// # Errors
+    /// The plan is out of bounds, or unsuitable for this protocol.
     fn record_with(
         &self,
         plan: &Plan,
         recorder: Recorder,
-    ) -> Result<(Recorder, Option<Violation>), PlanError> {
-        drop(recorder);
-        self.record(plan)
-    }
+    ) -> Result<(Recorder, Option<Violation>), PlanError>;
 
     /// See [`Subject::offers_quiet_start`].
-    #[doc(hidden)]
     fn offers_quiet_start(&self) -> bool {
         false
     }
@@ -158,21 +149,15 @@ pub trait AnySubject {
 
 impl<S: Subject> AnySubject for S {
     fn plan(&self, seed: u64, profile: Profile) -> Plan {
-        trial::complete_seed(self, seed, profile, false).plan
-    }
-
-    fn after_trial_run(&self, plan: &Plan) -> Option<Plan> {
-        trial::resume(self, plan)
+        trial::complete(self, &self.draft(seed, profile), false).0
     }
 
     fn seed_verdict(&self, seed: u64, profile: Profile) -> Result<Verdict, PlanError> {
-        let completed = trial::complete_seed(self, seed, profile, self.checks_trial_runs());
-        let mut verdict = match completed.outcome {
-            Some(outcome) => judged::<S>(outcome).verdict,
-            None => self.verdict(&completed.plan)?,
-        };
-        verdict.sometimes.activity.weakened += u64::from(completed.is_weakened);
-        Ok(verdict)
+        let draft = self.draft(seed, profile);
+        match trial::complete(self, &draft, self.checks_trial_runs()) {
+            (_, Some(outcome)) => Ok(judged::<S>(outcome).verdict),
+            (plan, None) => self.verdict(&plan),
+        }
     }
 
     fn judge(&self, plan: &Plan) -> Result<Judged, PlanError> {
@@ -181,10 +166,6 @@ impl<S: Subject> AnySubject for S {
 
     fn verdict(&self, plan: &Plan) -> Result<Verdict, PlanError> {
         run_observed(self, plan, false).map(|outcome| judged::<S>(outcome).verdict)
-    }
-
-    fn record(&self, plan: &Plan) -> Result<(Recorder, Option<Violation>), PlanError> {
-        self.record_with(plan, Recorder::default())
     }
 
     fn record_with(
@@ -206,13 +187,6 @@ impl<S: Subject> AnySubject for S {
     fn advice(&self, plan: &Plan) -> Vec<String> {
         let mut advice = S::advice(plan);
         advice.extend(plan.unused_parts(self.known_notes()));
-        if trial::is_lost(self, plan) {
-            advice.push(
-                "the plan was edited, or is from another subject, so it runs without the requests \
-                 and faults that its note trial-run stands for"
-                    .into(),
-            );
-        }
         advice
     }
 
@@ -240,40 +214,13 @@ impl Judged {
     }
 }
 
-/// Parses a saved plan, and refuses it if it awaits a trial run that `subject` cannot reproduce.
-/// It would lack most of its requests and faults, and pass with its bug in place.
-///
-/// [`judge`] runs such a plan as it is, since a program may edit a plan that it has just generated.
-#[doc(hidden)]
-pub fn parse_saved(subject: &dyn AnySubject, text: &[u8]) -> Result<Plan, PlanError> {
-    let plan = Plan::parse(text)?;
-    match plan.notes.get(TRIAL_RUN_NOTE) {
-        Some(value) if !trial::is_reproducible(subject, &plan) => fault(0, trial::refusal(value)),
-        Some(_) | None => Ok(plan),
-    }
-}
-
 /// Checks a plan's bounds, and creates its world and its checker.
 pub(crate) fn prepare<S: Subject>(
     subject: &S,
     plan: &Plan,
 ) -> Result<(S::World, S::Judge), PlanError> {
     plan.check()?;
-    subject.prepare(plan).or_else(|error| {
-        // A subject may refuse notes that it does not know, and these are newer than some subjects.
-        let mut plain = plan.clone();
-        let newer = [
-            SPLIT_BATCHES_NOTE,
-            SAVED_FOR_NOTE,
-            HEAL_NET_NOTE,
-            LOSES_DISKS_NOTE,
-        ];
-        plain.notes.retain(|key, _| !newer.contains(&key.as_str()));
-        if plain.notes == plan.notes {
-            return Err(error);
-        }
-        subject.prepare(&plain)
-    })
+    subject.prepare(plan)
 }
 
 /// Runs a plan with the checker.
@@ -282,8 +229,6 @@ fn run_observed<S: Subject>(
     plan: &Plan,
     has_hash: bool,
 ) -> Result<Outcome<S::Judge>, PlanError> {
-    let completed = subject.after_trial_run(plan);
-    let plan = completed.as_ref().unwrap_or(plan);
     let (world, checker) = prepare(subject, plan)?;
     // Of the many runs that find and shrink a failure, only the recorded one prints a backtrace.
     let engine = Engine::new(&world, plan, checker).without_backtrace();
@@ -397,8 +342,6 @@ fn shrink_as_it_is(
     budget: Budget,
     meter: &Meter,
 ) -> Shrunk {
-    let completed = subject.after_trial_run(plan);
-    let plan = completed.as_ref().unwrap_or(plan);
     if budget.runs == 0 {
         return shrink(plan, budget, &mut |_| false);
     }

@@ -8,7 +8,7 @@ use chatroom_sim::generate::Profile;
 use chatroom_sim::names::{Client, Host};
 use chatroom_sim::plan::{Change, Plan};
 use chatroom_sim::shrink::Budget;
-use chatroom_sim::subject::Subject;
+use chatroom_sim::subject::AnySubject;
 
 fn toys(every_micros: u64, size: u64) -> Toys {
     Toys {

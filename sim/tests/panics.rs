@@ -6,7 +6,7 @@ use chatroom_sim::failure::Failure;
 use chatroom_sim::generate::Profile;
 use chatroom_sim::observer::{Context, Event, Observer, Violation};
 use chatroom_sim::shrink::Budget;
-use chatroom_sim::subject::{Subject, sweep_seed};
+use chatroom_sim::subject::{AnySubject, sweep_seed};
 use chatroom_sim::sweep::Sweep;
 use std::panic::catch_unwind;
 use std::process::Command;

@@ -3,7 +3,7 @@
 use crate::toy::{Toy, ToyEvent, Toys};
 use chatroom_sim::engine::run;
 use chatroom_sim::failure::Failure;
-use chatroom_sim::generate::Profile;
+use chatroom_sim::generate::{Draft, Profile};
 use chatroom_sim::observer::{Context, Event, Observer, Violation};
 use chatroom_sim::plan::{Change, Plan, PlanError};
 use chatroom_sim::shrink::{Budget, shrink};
@@ -93,8 +93,8 @@ impl Subject for LateMonitor {
     type World = Toys;
     type Judge = Self;
 
-    fn plan(&self, _: u64, _: Profile) -> Plan {
-        long_plan()
+    fn draft(&self, _: u64, _: Profile) -> Draft<'_> {
+        long_plan().into()
     }
 
     fn prepare(&self, _: &Plan) -> Result<(Toys, Self), PlanError> {

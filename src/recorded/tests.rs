@@ -200,7 +200,7 @@ proptest! {
         shifts in prop::collection::vec(0..10_000_000_000_u64, 64),
     ) {
         let profile = if crash { Profile::Crash } else { Profile::Calm };
-        let (mut recordings, incarnations, truth) = record(&generate(seed, profile), last);
+        let (mut recordings, incarnations, truth) = record(&generate(seed, profile).plan, last);
         for (recording, by) in recordings.iter_mut().zip(&shifts) {
             shift(recording, *by);
         }
@@ -297,7 +297,7 @@ fn error_of_one_link_is_half_the_round_trip() {
 /// A clock may be read slightly before its event. The difference must not reverse an arrow.
 #[test]
 fn early_receipts_are_moved_after_their_sending() {
-    let (mut recordings, ..) = record(&generate(3, Profile::Calm), false);
+    let (mut recordings, ..) = record(&generate(3, Profile::Calm).plan, false);
     let early = Duration::from_micros(20_000);
     let mut moved = 0;
     for recording in &mut recordings {
@@ -327,7 +327,7 @@ fn early_receipts_are_moved_after_their_sending() {
 
 #[test]
 fn truncated_recordings_are_merged() {
-    let (recordings, ..) = record(&generate(5, Profile::Crash), false);
+    let (recordings, ..) = record(&generate(5, Profile::Crash).plan, false);
     let whole = merge(&recordings);
     for keep in [0, 1, 2, 7, recordings[0].events.len() / 2] {
         let mut cut = recordings.clone();
@@ -347,7 +347,7 @@ proptest! {
     /// are never reversed.
     #[test]
     fn events_of_faulty_grids_are_ordered(seed in any::<u64>(), last in any::<bool>()) {
-        let (recordings, ..) = record(&generate(seed, Profile::Swarm), last);
+        let (recordings, ..) = record(&generate(seed, Profile::Swarm).plan, last);
         assert_ordered(&merge(&recordings), &recordings);
     }
 }

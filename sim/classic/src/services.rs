@@ -9,7 +9,7 @@ use chatroom_core::{
 use chatroom_machine::{Duration, Instant, Machine};
 use chatroom_paxos::{Broken, Options, Paxos};
 use chatroom_sim::engine::{Spawn, World};
-use chatroom_sim::generate::{MS, Profile};
+use chatroom_sim::generate::{Draft, MS, Profile};
 use chatroom_sim::lines::{ByLine, LineObserver};
 use chatroom_sim::names::{Client, Host};
 use chatroom_sim::observer::{Context, Event, Violation};
@@ -91,13 +91,14 @@ impl<P: Chat> World for Together<P> {
     }
 }
 
-/// Returns the plan of a seed: that of a store, with clients of a chat.
-fn generate(seed: u64, profile: Profile) -> Plan {
-    let mut plan = kv::generate_with_greeting(seed, profile, Some(STORE));
+/// Returns the draft of a seed's plan: that of a store, with clients of a chat.
+fn generate(seed: u64, profile: Profile) -> Draft<'static> {
+    let mut draft = kv::generate_with_greeting(seed, profile, Some(STORE));
+    let plan = &mut draft.plan;
     // A service that starts again alone would forget everything, unnoticed by the checker.
     plan.notes.remove("durability");
     let choice = Choice::seed(seed).on("chat");
-    let heal = plan.phases.heal + slow::allowance(&plan);
+    let heal = plan.phases.heal + slow::allowance(plan);
     for host in (0..plan.hosts).map(Host) {
         let choice = choice.at(host.0.into());
         let [talker, reader] = [TALKER, READER].map(|number| Client { host, number });
@@ -123,7 +124,7 @@ fn generate(seed: u64, profile: Profile) -> Plan {
         plan.push(after(4_000), Change::Say(reader, b"get\n".to_vec()));
     }
     plan.events.sort_by_key(|event| event.at);
-    plan
+    draft
 }
 
 /// Wraps the checker of one service so that it sees only that service's clients, events and nodes.
@@ -340,7 +341,7 @@ impl<P: Chat> Subject for Together<P> {
         ByLine<Part<P, ChatJudge>>,
     );
 
-    fn plan(&self, seed: u64, profile: Profile) -> Plan {
+    fn draft(&self, seed: u64, profile: Profile) -> Draft<'_> {
         generate(seed, profile)
     }
 

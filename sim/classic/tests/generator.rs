@@ -1,14 +1,16 @@
-//! The fault generator, as a user's protocol meets it: with no more than the required methods.
+//! The fault generator, as a user's protocol meets it: with hardly more than the required methods.
 
 use chatroom_core::{CloseReason, Config, Context, Limits, MASTERS, Node, Protocol, Receipt};
 use chatroom_machine::{Conn, Instant, ListenerId};
 use chatroom_paxos::PaxosEvent as Unused;
 use chatroom_sim::engine::{Spawn, World};
-use chatroom_sim::generate::{Commands, PlanBuilder, Profile, generate_for};
+use chatroom_sim::generate::{
+    Commands, Draft, Families, FaultModel, PlanBuilder, Profile, generate_for,
+};
 use chatroom_sim::names::{Client, Host};
-use chatroom_sim::plan::{Change, Connects, DiskFault, Plan, PlanError, fault};
+use chatroom_sim::plan::{Change, Connects, DiskFault, Net, Plan, PlanError};
 use chatroom_sim::random::Choice;
-use chatroom_sim::subject::{self, Subject, judge, sweep_seed};
+use chatroom_sim::subject::{AnySubject, Subject, judge, sweep_seed};
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 
@@ -61,14 +63,16 @@ impl Protocol for Relay {
 struct Relays {
     hosts: u16,
     verb: &'static str,
-    /// Edits each generated plan.
-    filter: fn(&mut Plan),
+    families: Families,
+    /// Edits each draft.
+    edit: fn(&mut Plan),
 }
 
 const RELAYS: Relays = Relays {
     hosts: 3,
     verb: "ask",
-    filter: |_| {},
+    families: Families::ALL,
+    edit: |_| {},
 };
 
 impl World for Relays {
@@ -86,6 +90,13 @@ impl Commands for Relays {
     const NAME: &'static str = "relay";
     const LISTENER: ListenerId = MASTERS;
 
+    fn faults(&self) -> FaultModel {
+        FaultModel {
+            families: self.families,
+            ..FaultModel::default()
+        }
+    }
+
     fn burst(&self, _: u8, choice: Choice, count: u64) -> Vec<u8> {
         let line = |index| format!("{} {}\n", self.verb, choice.at(index).bits());
         (0..count).map(line).collect::<String>().into()
@@ -100,10 +111,10 @@ impl Subject for Relays {
     type World = Self;
     type Judge = ();
 
-    fn plan(&self, seed: u64, profile: Profile) -> Plan {
-        let mut plan = generate_for(self.hosts, seed, profile, |_, _, _| *self);
-        (self.filter)(&mut plan);
-        plan
+    fn draft(&self, seed: u64, profile: Profile) -> Draft<'_> {
+        let mut draft = generate_for(self.hosts, seed, profile, |_, _, _| *self);
+        (self.edit)(&mut draft.plan);
+        draft
     }
 
     fn prepare(&self, _: &Plan) -> Result<(Self, ()), PlanError> {
@@ -116,17 +127,23 @@ impl Subject for Relays {
 }
 
 impl Relays {
-    fn completed(self, seed: u64, profile: Profile) -> Plan {
-        subject::AnySubject::plan(&self, seed, profile)
-    }
-
-    /// Returns plans that await a trial run.
+    /// Returns drafted plans whose trial run is a single long one.
     fn drafts(self) -> impl Iterator<Item = Plan> {
-        let plans = (0..).map(move |seed| self.plan(seed, Profile::Chaos));
-        plans
-            .filter(|plan| plan.notes.contains_key("trial-run"))
-            .take(12)
+        let with_trial_run = move |seed| {
+            let draft = self.draft(seed, Profile::Chaos);
+            (draft.has_trial_run() && !is_small(&draft.plan)).then_some(draft.plan)
+        };
+        (0..).filter_map(with_trial_run).take(12)
     }
+}
+
+/// The clients of a small run connect only during its trial run.
+fn is_small(draft: &Plan) -> bool {
+    let mut early = draft
+        .events
+        .iter()
+        .filter(|event| event.at < draft.phases.heal);
+    early.all(|event| event.change.client().is_none())
 }
 
 fn count(plan: &Plan, is_counted: impl Fn(&Change) -> bool) -> usize {
@@ -142,21 +159,20 @@ fn a_saved_plan_repeats_its_trial_run() {
     let mut silent_runs = 0;
     for draft in RELAYS.drafts() {
         HANDLED.take();
-        let plan = RELAYS.completed(draft.seed, Profile::Chaos);
+        let plan = RELAYS.plan(draft.seed, Profile::Chaos);
         let trial = HANDLED.take();
         silent_runs += usize::from(trial.is_empty());
-        assert!(!plan.notes.contains_key("trial-run") && silent_runs <= 2);
+        assert!(silent_runs <= 2);
         let saved = Plan::parse(plan.to_string().as_bytes()).unwrap();
-        let hash = judge(&RELAYS, &saved).unwrap().hash;
+        judge(&RELAYS, &saved).unwrap();
         assert!(HANDLED.take().starts_with(&trial), "seed {}", plan.seed);
-        assert_eq!(judge(&RELAYS, &draft).unwrap().hash, hash);
     }
 }
 
 #[test]
 fn a_sweep_simulates_a_seed_once() {
     for draft in RELAYS.drafts() {
-        let plan = RELAYS.completed(draft.seed, Profile::Chaos);
+        let plan = RELAYS.plan(draft.seed, Profile::Chaos);
         HANDLED.take();
         let replayed = judge(&RELAYS, &plan).unwrap().verdict;
         let handled = HANDLED.take();
@@ -166,88 +182,42 @@ fn a_sweep_simulates_a_seed_once() {
     }
 }
 
-/// Removes each crash of one host while another is down.
-fn keep_one_down(plan: &mut Plan) {
-    let mut down = None;
-    plan.events.retain(|event| {
-        if let Change::Start(host) = event.change {
-            down.take_if(|down| *down == host);
-        }
-        !matches!(event.change, Change::Kill(host, _) if *down.get_or_insert(host) != host)
-    });
-}
-
 #[test]
-fn a_subject_filters_the_faults_of_the_trial_run_too_and_the_sweep_counts_that() {
-    let filter = keep_one_down;
-    let relays = Relays { filter, ..RELAYS };
-    let mut weakened = 0;
-    for seed in 0..30 {
-        let plan = relays.completed(seed, Profile::Crash);
-        let mut filtered = plan.clone();
-        filter(&mut filtered);
-        assert_eq!(filtered, plan, "seed {seed}");
-        let verdict = sweep_seed(&relays, seed, Profile::Crash);
-        assert_eq!(
-            verdict.events,
-            judge(&relays, &plan).unwrap().verdict.events
-        );
-        weakened += verdict.sometimes.activity.weakened;
-    }
-    assert!(weakened > 0);
-}
-
-#[test]
-fn a_subject_that_only_adds_changes_keeps_its_trial_run() {
-    let filter = |plan: &mut Plan| plan.push(Instant::from_micros(7), Change::Heal);
-    let relays = Relays { filter, ..RELAYS };
-    for draft in relays.drafts() {
-        let plan = relays.completed(draft.seed, Profile::Chaos);
-        assert!(plan.events.len() > draft.events.len());
-        let verdict = sweep_seed(&relays, draft.seed, Profile::Chaos);
-        assert_eq!(verdict.sometimes.activity.weakened, 0);
-    }
-}
-
-/// A subject as users wrote them before there were trial runs and the engine's notes.
-struct Strict;
-
-impl Subject for Strict {
-    type World = Relays;
-    type Judge = ();
-
-    fn plan(&self, _: u64, _: Profile) -> Plan {
-        panic!("this subject only judges given plans")
-    }
-
-    fn prepare(&self, plan: &Plan) -> Result<(Relays, ()), PlanError> {
-        match plan.notes.keys().next() {
-            Some(key) => fault(0, format!("unknown note {key}")),
-            None => Ok((RELAYS, ())),
-        }
-    }
-}
-
-#[test]
-fn a_subject_needs_no_generator_and_may_refuse_unknown_notes() {
-    for draft in RELAYS.drafts() {
-        assert_eq!(judge(&Strict, &draft).unwrap().verdict.violation, None);
-    }
-}
-
-#[test]
-fn the_subject_also_has_the_last_word_on_the_notes() {
-    let filter = |plan: &mut Plan| {
-        let requests = count(plan, |change| matches!(change, Change::Say(..)));
-        plan.notes.insert("requests".into(), requests.to_string());
+fn what_a_subject_adds_to_a_draft_is_in_its_trial_run_and_in_its_plan() {
+    let edit = |plan: &mut Plan| {
+        let client = Client {
+            host: Host(0),
+            number: 9,
+        };
+        let at = Instant::from_micros(900_000);
+        plan.push(at, Change::Open(client, MASTERS));
+        plan.push(at, Change::Say(client, b"added\n".to_vec()));
     };
-    let relays = Relays { filter, ..RELAYS };
+    let relays = Relays { edit, ..RELAYS };
+    let mut relayed = 0;
     for draft in relays.drafts() {
-        let plan = relays.completed(draft.seed, Profile::Chaos);
-        let mut filtered = plan.clone();
-        filter(&mut filtered);
-        assert_eq!(filtered.notes, plan.notes);
+        HANDLED.take();
+        let plan = relays.plan(draft.seed, Profile::Chaos);
+        relayed += usize::from(HANDLED.take().iter().any(|(_, body)| body == b"added"));
+        assert!(plan.events.len() > draft.events.len());
+        assert!(draft.events.iter().all(|event| plan.events.contains(event)));
     }
+    assert!(relayed >= 6, "{relayed}");
+}
+
+#[test]
+fn small_runs_and_early_faults_are_on_by_default() {
+    let drafts: Vec<_> = (0..100)
+        .map(|seed| RELAYS.draft(seed, Profile::Crash).plan)
+        .collect();
+    assert!(drafts.iter().any(is_small));
+    assert!(drafts.iter().any(|plan| {
+        let mut early = plan
+            .events
+            .iter()
+            .filter(|event| event.at < plan.phases.warm_up);
+        early.any(|event| matches!(event.change, Change::Kill(..)))
+    }));
 }
 
 #[test]
@@ -255,7 +225,7 @@ fn some_plans_keep_a_bare_majority_connected_and_exchange_its_members() {
     let relays = Relays { hosts: 5, ..RELAYS };
     let mut most_majorities = 0;
     for draft in relays.drafts() {
-        let plan = relays.completed(draft.seed, Profile::Chaos);
+        let plan = relays.plan(draft.seed, Profile::Chaos);
         let mut refused = BTreeSet::new();
         let mut majorities = BTreeSet::new();
         for moment in plan.events.chunk_by(|one, next| one.at == next.at) {
@@ -281,42 +251,72 @@ fn some_plans_keep_a_bare_majority_connected_and_exchange_its_members() {
 }
 
 #[test]
-fn an_edited_plan_runs_as_it_is() {
-    for mut plan in RELAYS.drafts() {
-        plan.events.remove(0);
-        let hash = judge(&RELAYS, &plan).unwrap().hash;
-        plan.notes.remove("trial-run");
-        assert_eq!(judge(&RELAYS, &plan).unwrap().hash, hash);
+fn a_family_outside_the_fault_model_never_happens() {
+    type Case = (fn(&mut Families), fn(&Change) -> bool);
+    let cases: [Case; 6] = [
+        (
+            |families| families.crash = false,
+            |change| matches!(change, Change::Kill(..) | Change::Disk(..)),
+        ),
+        (
+            |families| families.stop = false,
+            |change| matches!(change, Change::Stop(_)),
+        ),
+        (
+            |families| (families.pause, families.freeze) = (false, false),
+            |change| matches!(change, Change::Pause(_)),
+        ),
+        (
+            |families| families.cut = false,
+            |change| matches!(change, Change::Cut(_)),
+        ),
+        (
+            |families| families.clog = false,
+            |change| matches!(change, Change::Clog(_)),
+        ),
+        (
+            |families| families.reset = false,
+            |change| matches!(change, Change::Reset(_)),
+        ),
+    ];
+    for (exclude, is_excluded) in cases {
+        let occurs = |relays: Relays| {
+            let profiles = [Profile::Chaos, Profile::Swarm].into_iter().cycle();
+            let mut plans = (0..40)
+                .zip(profiles)
+                .map(|(seed, profile)| relays.plan(seed, profile));
+            plans.any(|plan| count(&plan, is_excluded) > 0)
+        };
+        let mut relays = RELAYS;
+        assert!(occurs(relays));
+        exclude(&mut relays.families);
+        assert!(!occurs(relays), "{:?}", relays.families);
     }
 }
 
 #[test]
-fn a_kind_of_fault_that_is_filtered_out_never_happens() {
-    let filters: [fn(&Change) -> bool; 6] = [
-        |change| matches!(change, Change::Kill(..)),
-        |change| matches!(change, Change::Stop(_)),
-        |change| matches!(change, Change::Pause(_)),
-        |change| matches!(change, Change::Cut(_)),
-        |change| matches!(change, Change::Clog(_)),
-        |change| matches!(change, Change::Reset(_)),
-    ];
-    for (seed, is_unwanted) in (0..90).zip(filters.iter().cycle()) {
-        let mut plan = RELAYS.plan(seed, Profile::Chaos);
-        plan.events.retain(|event| !is_unwanted(&event.change));
-        let plan = subject::AnySubject::after_trial_run(&RELAYS, &plan).unwrap_or(plan);
-        assert_eq!(count(&plan, is_unwanted), 0, "seed {seed}");
-        let kills = count(&plan, filters[0]);
-        let power_cuts = count(&plan, |change| {
-            matches!(change, Change::Disk(_, DiskFault::PowerCut))
-        });
-        assert!(power_cuts <= kills, "seed {seed}");
+fn the_fault_model_also_limits_the_settings_of_the_network() {
+    let families = Families {
+        split: false,
+        small_buffers: false,
+        clocks: false,
+        ..Families::ALL
+    };
+    for Plan { net, .. } in (Relays { families, ..RELAYS }).drafts() {
+        let plain = Net {
+            latency: net.latency,
+            jitter: net.jitter,
+            ..Net::default()
+        };
+        assert_eq!(net, plain);
     }
 }
 
 #[test]
 fn a_client_connects_after_every_start_before_the_heal() {
-    for seed in 0..20 {
-        let plan = RELAYS.completed(seed, Profile::Chaos);
+    let drafts = (0..20).map(|seed| RELAYS.draft(seed, Profile::Chaos).plan);
+    for Plan { seed, .. } in drafts.filter(|draft| !is_small(draft)) {
+        let plan = RELAYS.plan(seed, Profile::Chaos);
         for pair in plan.events.windows(2) {
             if let Change::Start(host) = pair[0].change
                 && pair[0].at < plan.phases.heal
@@ -332,7 +332,7 @@ fn a_client_connects_after_every_start_before_the_heal() {
 fn client_0_connects_after_a_restart_that_follows_the_heal() {
     let mut restarts = 0;
     for seed in 0..200 {
-        let plan = RELAYS.plan(seed, Profile::Crash);
+        let plan = RELAYS.draft(seed, Profile::Crash).plan;
         for host in (0..plan.hosts).map(Host) {
             let mut healed = plan.clone();
             healed.events.retain(|event| event.at >= plan.phases.heal);
@@ -352,7 +352,7 @@ fn clients_back_off_without_replies() {
     let requests = |relays: Relays| -> usize {
         let plans = relays
             .drafts()
-            .map(|draft| relays.completed(draft.seed, Profile::Chaos));
+            .map(|draft| relays.plan(draft.seed, Profile::Chaos));
         plans
             .map(|plan| count(&plan, |change| matches!(change, Change::Say(..))))
             .sum()
@@ -369,7 +369,7 @@ fn the_crash_profile_cuts_power_but_no_link_and_destroys_no_synced_data() {
     let mut power_cuts = 0;
     for seed in 0..30 {
         let hosts = 1 + seed as u16 % 5;
-        let plan = Relays { hosts, ..RELAYS }.completed(seed, Profile::Crash);
+        let plan = Relays { hosts, ..RELAYS }.plan(seed, Profile::Crash);
         assert_eq!(plan.check(), Ok(()));
         power_cuts += count(&plan, |change| {
             matches!(change, Change::Disk(_, DiskFault::PowerCut))
@@ -380,6 +380,7 @@ fn the_crash_profile_cuts_power_but_no_link_and_destroys_no_synced_data() {
                     change,
                     Change::Start(_)
                         | Change::Kill(..)
+                        | Change::Heal
                         | Change::Disk(
                             _,
                             DiskFault::PowerCut | DiskFault::Slow(_) | DiskFault::Hang(_)
@@ -401,7 +402,7 @@ fn small_clusters_and_odd_requests_give_plans_that_can_be_saved() {
             verb,
             ..RELAYS
         };
-        let plan = relays.completed(seed, Profile::Chaos);
+        let plan = relays.plan(seed, Profile::Chaos);
         assert_eq!(Plan::parse(plan.to_string().as_bytes()), Ok(plan));
     }
 }

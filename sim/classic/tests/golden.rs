@@ -10,7 +10,7 @@ use chatroom_sim::generate::Profile;
 use chatroom_sim::observer::Violation;
 use chatroom_sim::plan::{Change, Plan};
 use chatroom_sim::shrink::{Budget, shrink};
-use chatroom_sim::subject::record;
+use chatroom_sim::subject::{AnySubject, record};
 use chatroom_sim::trace::Format;
 use chatroom_sim::view::{Page, events, html, svg};
 use std::fmt::{Display, Write};
@@ -42,9 +42,6 @@ impl Write for Digest {
 fn digest<T: Display>(texts: impl IntoIterator<Item = T>) -> u64 {
     let mut digest = Digest::new();
     for text in texts {
-        // A plan that awaits its trial run names the release.
-        let release = concat!(" ", env!("CARGO_PKG_VERSION"), "\n");
-        let text = text.to_string().replace(release, "\n");
         write!(digest, "{text}\0").unwrap();
     }
     digest.0
@@ -60,7 +57,9 @@ fn of_profiles(seeds: u64, of: impl Fn(u64, Profile) -> String) -> Vec<(String, 
 
 #[test]
 fn seeds_and_tools_match_the_committed_digests() {
-    let plan = of_profiles(400, |seed, profile| generate(seed, profile).to_string());
+    let plan = of_profiles(400, |seed, profile| {
+        generate(seed, profile).plan.to_string()
+    });
     let run = of_profiles(40, |seed, profile| {
         let judged = run_seed(server, seed, profile);
         let verdict = judged.verdict;
@@ -88,8 +87,9 @@ fn seeds_and_tools_match_the_committed_digests() {
 fn written() -> Vec<(String, u64)> {
     let runs: Vec<_> = (0..6)
         .map(|seed| {
-            let plan = generate(seed, Profile::Swarm);
-            let (recorder, violation) = record(&ChatServers::new(server), &plan).unwrap();
+            let servers = ChatServers::new(server);
+            let plan = servers.plan(seed, Profile::Swarm);
+            let (recorder, violation) = record(&servers, &plan).unwrap();
             assert_eq!(violation, None);
             (plan, recorder)
         })
@@ -165,7 +165,7 @@ fn shrunk() -> Vec<(String, u64)> {
     ];
     let mut all = vec![];
     for (name, keep) in &keeps {
-        let texts = (0..30).map(|seed| generate(seed, Profile::Swarm));
+        let texts = (0..30).map(|seed| generate(seed, Profile::Swarm).plan);
         let texts = texts.filter(|plan| keep(plan)).map(|plan| {
             let shrunk = shrink(&plan, budget, &mut |plan| keep(plan));
             assert!(keep(&shrunk.plan));

@@ -8,7 +8,7 @@ use chatroom_classic_worlds::kv::{
 use chatroom_classic_worlds::paxos::{Servers, Service};
 use chatroom_machine::Duration;
 use chatroom_paxos::{Answer, ErrorCode, Origin, Reply, Request, StateMachine};
-use chatroom_sim::generate::Profile;
+use chatroom_sim::generate::{Draft, Profile};
 use chatroom_sim::linearizability::UNDECIDED;
 use chatroom_sim::plan::Plan;
 use chatroom_sim::random::Choice;
@@ -36,7 +36,7 @@ fn every_history_is_linearizable() {
 #[ignore = "slow: 40 runs"]
 fn restored_stores_are_linearizable() {
     let restores = |seed: &u64| {
-        let plan = chatroom_classic_worlds::kv::generate(*seed, Profile::Swarm);
+        let plan = chatroom_classic_worlds::kv::generate(*seed, Profile::Swarm).plan;
         plan.to_string().contains(r#""restore\n""#)
     };
     let mut restored = 0;
@@ -179,8 +179,8 @@ impl<const FLAW: u8> Service for Flawed<FLAW> {
 
     const OPTIONS: &'static str = "";
 
-    fn plan(seed: u64, profile: Profile) -> Plan {
-        Store::plan(seed, profile)
+    fn draft(seed: u64, profile: Profile) -> Draft<'static> {
+        Store::draft(seed, profile)
     }
 
     fn judge(plan: &Plan) -> Judge {
@@ -243,7 +243,9 @@ fn reused_ids_are_caught() {
     // This bug needs two restores, which seldom complete amid other crashes.
     let servers = Servers::<Flawed<REUSING_AFTER_RESTORE>>::new(None);
     let restores_twice = |seed: &u64| {
-        let plan = chatroom_classic_worlds::kv::generate(*seed, Profile::Swarm).to_string();
+        let plan = chatroom_classic_worlds::kv::generate(*seed, Profile::Swarm)
+            .plan
+            .to_string();
         plan.matches(r#""restore\n""#).count() == 2 && !plan.contains(" kill ")
     };
     let violation = |seed| run_seed(&servers, seed, Profile::Swarm).verdict.violation;

@@ -13,7 +13,7 @@ use chatroom_sim::names::{Client, Host};
 use chatroom_sim::observer::{Context as SimContext, Event, Observer, Violation};
 use chatroom_sim::plan::{Change, CrashMode, Plan};
 use chatroom_sim::sometimes::Sometimes;
-use chatroom_sim::subject::{AnySubject, Subject, run_seed, sweep_seed};
+use chatroom_sim::subject::{AnySubject, Subject, run_seed};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
@@ -40,12 +40,8 @@ fn services_get_their_trial_runs() {
     let services = Together::<Chat>::new(chatroom_chat::Options::default());
     let mut most_requests = 0;
     for seed in 0..4 {
-        let activity = sweep_seed(&services, seed, Profile::Crash)
-            .sometimes
-            .activity;
-        assert_eq!(activity.weakened, 0, "seed {seed}");
-        let drafted = Subject::plan(&services, seed, Profile::Crash);
-        let completed = AnySubject::plan(&services, seed, Profile::Crash);
+        let drafted = services.draft(seed, Profile::Crash).plan;
+        let completed = services.plan(seed, Profile::Crash);
         most_requests = most_requests.max(completed.events.len() - drafted.events.len());
     }
     assert!(most_requests > 20, "{most_requests}");

@@ -57,7 +57,7 @@ fn drifting(plan: &mut Plan, host: u16, ppm: i32) {
 
 /// Returns the smallest and the largest drift that a plan may have, as its error states them.
 fn drifts() -> [i32; 2] {
-    let mut plan = generate(0, Profile::Calm);
+    let mut plan = generate(0, Profile::Calm).plan;
     drifting(&mut plan, 0, -400_000);
     let error = judge(server, &plan).expect_err("too slow").to_string();
     assert!(
@@ -76,7 +76,7 @@ fn drifts() -> [i32; 2] {
 fn drift_is_limited_by_the_time_limits() {
     let [least, most] = drifts();
     assert!((-100_000..-50_000).contains(&least) && most > 100_000);
-    let mut refused = generate(0, Profile::Calm);
+    let mut refused = generate(0, Profile::Calm).plan;
     drifting(&mut refused, 0, least - 1);
     assert!(judge(server, &refused).is_err());
     // The engine itself does not allow more.
@@ -84,7 +84,7 @@ fn drift_is_limited_by_the_time_limits() {
     let mut silenced = 0;
     for seed in 0..120 {
         for profile in [Profile::Calm, Profile::Crash] {
-            let mut plan = generate(seed, profile);
+            let mut plan = generate(seed, profile).plan;
             plan.net.timer_late = Duration::from_millis(20);
             for host in 0..plan.hosts {
                 let bits = seed >> (host % 8);
@@ -123,7 +123,7 @@ fn unfinished_line_causes_a_warning() {
         .map(|line| line[..4].to_owned())
         .collect();
     assert_eq!(moments, ["at 2", "at 3"]);
-    let plan = generate(3, Profile::Calm);
+    let plan = generate(3, Profile::Calm).plan;
     assert_eq!(unfinished_lines(&plan), [""; 0], "a generated plan");
 }
 

@@ -573,7 +573,7 @@ impl Observer<ChatServer> for Expected {
 
 #[test]
 fn chat_log_lists_each_delivery_with_its_sender() {
-    let plan = generate(3, Profile::Crash);
+    let plan = generate(3, Profile::Crash).plan;
     let setup = Setup::of(&plan).expect("a generated plan");
     let observer = (Recorder::default(), Expected::default());
     let (recorder, expected) = run(&Grid::new(setup, server), &plan, observer).observer;

@@ -6,7 +6,7 @@ use crate::grid::{FAILURES, REPEATS, SHARDS, SLOW};
 use crate::{DAY, HOUR, MS, SECOND};
 use chatroom_core::MASTERS;
 use chatroom_machine::{Duration, Instant, ListenerId};
-use chatroom_sim::generate::{Commands, PlanBuilder, Profile, generate_for};
+use chatroom_sim::generate::{Commands, FaultModel, PlanBuilder, Profile, generate_for};
 use chatroom_sim::names::Host;
 use chatroom_sim::plan::{Change, CrashMode, Direction, DiskFault, Plan};
 use chatroom_sim::random::Choice;
@@ -20,17 +20,19 @@ struct OnlyFaults;
 impl Commands for OnlyFaults {
     const NAME: &'static str = "entities";
     const LISTENER: ListenerId = MASTERS;
+    const SMALL_RUNS: u8 = 0;
+
+    fn faults(&self) -> FaultModel {
+        FaultModel {
+            early_faults: false,
+            has_volumes: true,
+            lost_disks: 1,
+            ..FaultModel::default()
+        }
+    }
 
     fn burst(&self, _: u8, _: Choice, _: u64) -> Vec<u8> {
         Vec::new()
-    }
-
-    fn has_volumes(&self) -> bool {
-        true
-    }
-
-    fn tolerated_disk_losses(&self) -> u8 {
-        1
     }
 
     fn add_requests(&self, _: &mut PlanBuilder<'_, Self>, _: Host) {}
@@ -42,7 +44,8 @@ impl Commands for OnlyFaults {
 pub(crate) fn dense_faults(seed: u64, profile: Profile) -> Plan {
     // With four servers, each shard has one without a replica.
     let hosts = 3 + u16::from(Choice::seed(seed).on("hosts").chance(250));
-    let mut plan = generate_for(hosts, seed, profile, |_, _, _| OnlyFaults);
+    // The clients react to replies by themselves, so there is no trial run.
+    let mut plan = generate_for(hosts, seed, profile, |_, _, _| OnlyFaults).plan;
     plan.events.retain(|event| {
         let corrupts = matches!(
             event.change,
@@ -54,8 +57,6 @@ pub(crate) fn dense_faults(seed: u64, profile: Profile) -> Plan {
         );
         event.change.client().is_none() && !corrupts
     });
-    // These clients react to replies by themselves, so there is no trial run.
-    plan.notes.remove("trial-run");
     plan.phases.end = END;
     plan
 }

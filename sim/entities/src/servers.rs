@@ -262,10 +262,6 @@ impl AnySubject for EntityServers {
         Ok(self.run(plan, Detail::None)?.verdict)
     }
 
-    fn record(&self, plan: &Plan) -> Result<(Recorder, Option<Violation>), PlanError> {
-        self.record_with(plan, Recorder::default())
-    }
-
     fn record_with(
         &self,
         plan: &Plan,

@@ -5,7 +5,7 @@ use crate::process::Process;
 use chatroom_machine::{Conn, ListenerId, RemoteId};
 use chatroom_sim::disk::SimDisk;
 use chatroom_sim::engine::{Spawn, World};
-use chatroom_sim::generate::Profile;
+use chatroom_sim::generate::{Draft, Profile};
 use chatroom_sim::names::Host;
 use chatroom_sim::plan::{Plan, PlanError};
 use chatroom_sim::random::Choice;
@@ -73,8 +73,8 @@ impl<S: Subject, const INJECTED_BUG: u8> Subject for Driven<S, INJECTED_BUG> {
     type World = Processes<S::World, INJECTED_BUG>;
     type Judge = MachineObserver<S::Judge>;
 
-    fn plan(&self, seed: u64, profile: Profile) -> Plan {
-        self.0.plan(seed, profile)
+    fn draft(&self, seed: u64, profile: Profile) -> Draft<'_> {
+        self.0.draft(seed, profile)
     }
 
     fn prepare(&self, plan: &Plan) -> Result<(Self::World, Self::Judge), PlanError> {
@@ -96,6 +96,10 @@ impl<S: Subject, const INJECTED_BUG: u8> Subject for Driven<S, INJECTED_BUG> {
 
     fn known_notes(&self) -> Option<&[&str]> {
         self.0.known_notes()
+    }
+
+    fn offers_quiet_start(&self) -> bool {
+        self.0.offers_quiet_start()
     }
 
     fn sometimes(checker: Self::Judge) -> Sometimes {

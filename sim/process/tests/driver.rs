@@ -76,10 +76,10 @@ fn a_seed_always_gives_the_same_run() {
 fn finds<const INJECTED_BUG: u8>(text: &str) {
     let flawed = Driven::<_, INJECTED_BUG>::flawed(ChatServers::new(server));
     // These bugs mostly need the overlapping faults of plans without a trial run.
-    let plans = (0..3_000).map(|seed| flawed.plan(seed, Profile::Chaos));
-    let mut violations = plans
-        .filter(|plan| !plan.notes.contains_key("trial-run"))
-        .filter_map(|plan| judge(&flawed, &plan).unwrap().verdict.violation);
+    let drafts = (0..3_000).map(|seed| flawed.draft(seed, Profile::Chaos));
+    let mut violations = drafts
+        .filter(|draft| !draft.has_trial_run())
+        .filter_map(|draft| judge(&flawed, &draft.plan).unwrap().verdict.violation);
     assert!(violations.any(|violation| violation.text.contains(text)));
 }
 

@@ -69,16 +69,8 @@ pub fn warn_of_undecided(count: u64) {
     ));
 }
 
-/// Warns of the runs that [`Activity`](chatroom_sim::activity::Activity) counts as `weakened` and as
-/// `refusing`.
-pub fn warn_of_activity(weakened: u64, refusing: u64) {
-    if weakened > 0 {
-        warn(format_args!(
-            "the search was weakened in {weakened} of the seeds: faults are aimed at state \
-             changes only if `Subject::plan` calls the generator itself and keeps all its changes\n\
-             hint: state the protocol's limits in `Commands`, such as `tolerated_outages`"
-        ));
-    }
+/// Warns of the runs that [`Activity`](chatroom_sim::activity::Activity) counts as `refusing`.
+pub fn warn_of_refusals(refusing: u64) {
     if refusing > 0 {
         warn(format_args!(
             "in {refusing} of the runs, the servers refused every request after they should have \

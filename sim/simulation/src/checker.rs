@@ -88,12 +88,12 @@ impl<P: Protocol> Checker<P> {
             eventually: simulation.eventually.clone(),
             checks: simulation.checks.iter().map(|new| new(plan)).collect(),
             lines: ByLine::default(),
-            recovery: Recovery::new(plan, simulation.recovery_time)
-                .answering_within(simulation.recovery_time)
+            recovery: Recovery::new(plan, simulation.faults.recovery_time)
+                .answering_within(simulation.faults.recovery_time)
                 .resizing(P::RESIZES.then_some(plan.hosts))
                 .needing(simulation.faults.needed_servers(plan.hosts)),
             unanswered: Unanswered::new(heal),
-            unloaded: heal.unwrap_or(Instant::ZERO) + simulation.recovery_time,
+            unloaded: heal.unwrap_or(Instant::ZERO) + simulation.faults.recovery_time,
             // Only a panic that unwinds can be a mere warning.
             recovers_when_idle: simulation
                 .recovers_when_idle

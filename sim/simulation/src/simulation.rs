@@ -7,7 +7,7 @@ use crate::{advice, settings, workload};
 use chatroom_core::{Config, Node, Protocol};
 use chatroom_machine::{Duration, VolumeId};
 use chatroom_sim::engine::{Spawn, World, is_own_property};
-use chatroom_sim::generate::Profile;
+use chatroom_sim::generate::{Draft, FaultModel, Profile};
 use chatroom_sim::linearizability::{Linearizability, Model};
 use chatroom_sim::names::Host;
 use chatroom_sim::observer::Observer;
@@ -18,10 +18,6 @@ use chatroom_sim::sometimes::Sometimes;
 use chatroom_sim::subject::Subject;
 use std::fmt;
 use std::sync::Arc;
-
-/// Enough to replace broken links at the default timeouts, and to elect a leader after many split
-/// votes.
-const RECOVERY_TIME: Duration = Duration::from_millis(4_000);
 
 pub(crate) type Request = Arc<dyn Fn(u64, Choice) -> String + Send + Sync>;
 type Describe = Arc<dyn Fn(&[u8]) -> Option<String> + Send + Sync>;
@@ -35,41 +31,23 @@ pub(crate) type Situation<P> = (
 );
 type NewCheck<P> = Arc<dyn Fn(&Plan) -> Box<dyn Check<P>> + Send + Sync>;
 
-/// The faults that a protocol tolerates, where they differ from the usual ones.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct FaultModel {
-    pub(crate) most_down: Option<u16>,
-    /// How many servers progress needs, if not a majority.
-    needed: Option<u16>,
-    pub(crate) lost_disks: u8,
-    pub(crate) has_unreliable_messages: bool,
-}
-
-impl FaultModel {
-    pub(crate) fn needed_servers(self, hosts: u16) -> u16 {
-        self.needed.map_or(hosts / 2 + 1, |count| count.min(hosts))
-    }
-
-    /// Rejects a plan in which too many servers are down because they never start, as the shrinker
-    /// might make one. The engine keeps later faults within the limit.
-    fn check_starts(self, plan: &Plan) -> Result<(), PlanError> {
-        let starts = |host| {
-            let mut early = plan
-                .events
-                .iter()
-                .filter(|event| event.at <= plan.phases.warm_up);
-            early.any(|event| event.change == Change::Start(Host(host)))
-        };
-        let absent = (0..plan.hosts).filter(|host| !starts(*host)).count();
-        match self.most_down {
-            Some(most) if absent > most.into() => fault(
-                0,
-                format!(
-                    "{absent} servers do not start during the warm-up: expected at most {most}"
-                ),
-            ),
-            Some(_) | None => Ok(()),
-        }
+/// Rejects a plan in which too many servers are down because they never start, as the shrinker
+/// might make one. The engine keeps later faults within the limit.
+fn check_starts(most_down: Option<u16>, plan: &Plan) -> Result<(), PlanError> {
+    let starts = |host| {
+        let mut early = plan
+            .events
+            .iter()
+            .filter(|event| event.at <= plan.phases.warm_up);
+        early.any(|event| event.change == Change::Start(Host(host)))
+    };
+    let absent = (0..plan.hosts).filter(|host| !starts(*host)).count();
+    match most_down {
+        Some(most) if absent > most.into() => fault(
+            0,
+            format!("{absent} servers do not start during the warm-up: expected at most {most}"),
+        ),
+        Some(_) | None => Ok(()),
     }
 }
 
@@ -92,12 +70,9 @@ pub struct Simulation<P: Protocol> {
     /// The limit on shrinking in the test methods.
     pub(crate) budget: Budget,
     pub(crate) servers: Option<u16>,
-    pub(crate) recovery_time: Duration,
     /// Whether servers recover without requests, if the user has said so.
     pub(crate) recovers_when_idle: Option<bool>,
     pub(crate) faults: FaultModel,
-    /// Whether faults may strike during the warm-up, if the user has said so.
-    early_faults: Option<bool>,
     /// What the model knows about requests, if there is one.
     pub(crate) model: Option<Arc<dyn Classify>>,
     /// The seed of the plan for which this simulation is the world.
@@ -132,10 +107,12 @@ impl<P: Protocol + 'static> Simulation<P> {
             describe_state: None,
             budget: Budget::default(),
             servers: None,
-            recovery_time: RECOVERY_TIME,
             recovers_when_idle: None,
-            faults: FaultModel::default(),
-            early_faults: None,
+            faults: FaultModel {
+                has_volumes: !P::VOLUMES.is_empty(),
+                can_resize: P::RESIZES,
+                ..FaultModel::default()
+            },
             model: None,
             seed: 0,
             reads_plans: false,
@@ -185,7 +162,7 @@ impl<P: Protocol + 'static> Simulation<P> {
     /// If `count` is 0.
     pub fn progresses_with(mut self, count: u16) -> Self {
         assert!(count > 0, "progress with 0 servers: expected at least 1");
-        self.faults.needed = Some(count);
+        self.faults.progresses_with = Some(count);
         self
     }
 
@@ -206,15 +183,14 @@ impl<P: Protocol + 'static> Simulation<P> {
             "unreliable messages for {}: expected a protocol without RESUMES",
             P::WORD
         );
-        self.faults.has_unreliable_messages = true;
+        self.faults.unreliable_messages = true;
         self
     }
 
     /// Sets whether faults may strike in the first second, while servers start for the first time.
-    /// By default they may, unless there is an [observer](Self::observer), which may rely on a quiet
-    /// [warm-up](chatroom_sim::generate::WARM_UP).
+    /// By default they may.
     pub fn early_faults(mut self, are_allowed: bool) -> Self {
-        self.early_faults = Some(are_allowed);
+        self.faults.early_faults = are_allowed;
         self
     }
 
@@ -282,7 +258,7 @@ impl<P: Protocol + 'static> Simulation<P> {
     /// requires. The default is 4 seconds. Runs and some of their faults last correspondingly
     /// longer, so set this if the protocol has long timeouts.
     pub fn recovery_time(mut self, time: Duration) -> Self {
-        self.recovery_time = time;
+        self.faults.recovery_time = time;
         self
     }
 
@@ -397,10 +373,6 @@ impl<P: Protocol + 'static> Simulation<P> {
         advice::warn_of_mistakes::<P>(&self.first_config(self.seed));
     }
 
-    pub(crate) fn has_early_faults(&self) -> bool {
-        self.early_faults.unwrap_or(!self.reads_plans)
-    }
-
     /// Returns whether a run may violate a property of this name.
     pub(crate) fn may_have(&self, property: &str) -> bool {
         self.reads_plans || self.names.contains(&property) || is_own_property(property)
@@ -462,8 +434,8 @@ impl<P: Protocol + 'static> Subject for Simulation<P> {
     type World = Self;
     type Judge = Checker<P>;
 
-    fn plan(&self, seed: u64, profile: Profile) -> Plan {
-        workload::plan(self, seed, profile)
+    fn draft(&self, seed: u64, profile: Profile) -> Draft<'_> {
+        workload::draft(self, seed, profile)
     }
 
     fn prepare(&self, plan: &Plan) -> Result<(Self, Checker<P>), PlanError> {
@@ -474,7 +446,7 @@ impl<P: Protocol + 'static> Subject for Simulation<P> {
             // No sweep tests a lone server, so a shrunk plan with one could fail for a new reason.
             None if plan.hosts < 2 => fault(0, "1 server: expected at least 2".to_owned()),
             Some(_) | None => {
-                self.faults.check_starts(plan)?;
+                check_starts(self.faults.most_down, plan)?;
                 let mut world = self.clone();
                 world.seed = plan.seed;
                 world.servers = Some(plan.hosts);
@@ -515,10 +487,8 @@ impl<P: Protocol> Clone for Simulation<P> {
             describe_state: self.describe_state.clone(),
             budget: self.budget,
             servers: self.servers,
-            recovery_time: self.recovery_time,
             recovers_when_idle: self.recovers_when_idle,
             faults: self.faults,
-            early_faults: self.early_faults,
             model: self.model.clone(),
             seed: self.seed,
             reads_plans: self.reads_plans,

@@ -2,7 +2,7 @@
 
 use crate::Simulation;
 use crate::advice::{
-    announce_shrinking, print_error, report_waivers, skipped_purpose, warn, warn_of_activity,
+    announce_shrinking, print_error, report_waivers, skipped_purpose, warn, warn_of_refusals,
     warn_of_stalls, warn_of_undecided,
 };
 use chatroom_core::Protocol;
@@ -10,8 +10,9 @@ use chatroom_sim::failure::Failure;
 use chatroom_sim::generate::Profile;
 use chatroom_sim::linearizability::UNDECIDED;
 use chatroom_sim::observer::Violation;
+use chatroom_sim::plan::Plan;
 use chatroom_sim::shrink::Budget;
-use chatroom_sim::subject::{AnySubject, parse_saved, sweep_seed};
+use chatroom_sim::subject::{AnySubject, sweep_seed};
 use chatroom_sim::sweep::{Sweep, SweepReport};
 use std::ops::Range;
 use std::path::Path;
@@ -41,8 +42,7 @@ impl<P: Protocol + 'static> Simulation<P> {
             let failure = Failure::within(self, (seed, profile), violation, self.budget, "");
             panic!("{}", save(self, failure, FAILURES));
         }
-        let activity = &report.sometimes.activity;
-        warn_of_activity(activity.weakened, activity.refusing);
+        warn_of_refusals(report.sometimes.activity.refusing);
         for case in report.sometimes.missing() {
             assert!(
                 report.sometimes.required().all(|name| name != case),
@@ -66,7 +66,7 @@ impl<P: Protocol + 'static> Simulation<P> {
             runs: 0,
             time: Duration::ZERO,
         };
-        let failure = parse_saved(self, plan.as_bytes()).and_then(|plan| {
+        let failure = Plan::parse(plan.as_bytes()).and_then(|plan| {
             self.advice(&plan).into_iter().for_each(warn);
             let verdict = self.verdict(&plan)?;
             let Some(Violation { property, text, .. }) = verdict.violation else {

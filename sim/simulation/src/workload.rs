@@ -1,10 +1,12 @@
 //! What the clients of a [`Simulation`] send, and how long its runs last.
 
 use crate::conflicts::{Classify, Conflicts};
-use crate::simulation::{FaultModel, Request, Simulation};
+use crate::simulation::{Request, Simulation};
 use chatroom_core::{MASTERS, Protocol};
 use chatroom_machine::{Duration, ListenerId};
-use chatroom_sim::generate::{Commands, MS, PlanBuilder, Profile, generate, generate_for};
+use chatroom_sim::generate::{
+    Commands, Draft, FaultModel, MS, PlanBuilder, Profile, generate, generate_for,
+};
 use chatroom_sim::names::{Client, Host};
 use chatroom_sim::plan::{Change, Plan};
 use chatroom_sim::random::Choice;
@@ -22,11 +24,7 @@ const CLIENT_DELAY: Duration = Duration::from_millis(100);
 struct Workload<'a> {
     request: Request,
     next_id: Cell<u64>,
-    has_volumes: bool,
-    can_resize: bool,
-    recovery_time: Duration,
     faults: FaultModel,
-    has_early_faults: bool,
     model: Option<&'a dyn Classify>,
     /// Draws the key of a small run.
     key: Choice,
@@ -39,42 +37,42 @@ impl Workload<'_> {
     }
 }
 
-pub(crate) fn plan<P: Protocol + 'static>(
+pub(crate) fn draft<P: Protocol + 'static>(
     simulation: &Simulation<P>,
     seed: u64,
     profile: Profile,
-) -> Plan {
-    let recovery_time = simulation.recovery_time;
+) -> Draft<'_> {
     let setup = |_: &mut Plan, _, choice: Choice| Workload {
         request: simulation.request.clone(),
         next_id: Cell::new(1),
-        has_volumes: !P::VOLUMES.is_empty(),
-        can_resize: P::RESIZES,
-        recovery_time,
         faults: simulation.faults,
-        has_early_faults: simulation.has_early_faults(),
         model: simulation.model.as_deref(),
         key: choice.on("key"),
         conflicts: OnceCell::new(),
     };
-    let mut plan = match simulation.servers {
+    let mut draft = match simulation.servers {
         Some(count) => generate_for(count, seed, profile, setup),
         None => generate(seed, profile, setup),
     };
+    let plan = &mut draft.plan;
     // Last until the liveness deadline.
     for event in &plan.events {
         if matches!(event.change, Change::Start(_) | Change::Say(..)) {
-            let deadline = event.at + CLIENT_DELAY + recovery_time;
+            let deadline = event.at + CLIENT_DELAY + simulation.faults.recovery_time;
             plan.phases.end = plan.phases.end.max(deadline);
         }
     }
-    plan
+    draft
 }
 
 impl Commands for Workload<'_> {
     const NAME: &'static str = "simulation";
     const LISTENER: ListenerId = MASTERS;
     const SMALL_RUNS: u8 = 40;
+
+    fn faults(&self) -> FaultModel {
+        self.faults
+    }
 
     fn burst(&self, _: u8, choice: Choice, count: u64) -> Vec<u8> {
         let line = |index| (self.request)(self.next_id(), choice.at(index)) + "\n";
@@ -88,38 +86,6 @@ impl Commands for Workload<'_> {
         let new = || Conflicts::new(model, self.request.clone(), self.key);
         let conflicts = self.conflicts.get_or_init(new);
         (conflicts.request(|| self.next_id(), is_read, choice) + "\n").into_bytes()
-    }
-
-    fn tolerates_early_faults(&self) -> bool {
-        self.has_early_faults
-    }
-
-    fn has_volumes(&self) -> bool {
-        self.has_volumes
-    }
-
-    fn can_resize(&self) -> bool {
-        self.can_resize
-    }
-
-    fn tolerated_disk_losses(&self) -> u8 {
-        self.faults.lost_disks
-    }
-
-    fn tolerated_outages(&self) -> Option<u16> {
-        self.faults.most_down
-    }
-
-    fn needed_servers(&self, hosts: u16) -> u16 {
-        self.faults.needed_servers(hosts)
-    }
-
-    fn tolerates_unreliable_messages(&self) -> bool {
-        self.faults.has_unreliable_messages
-    }
-
-    fn recovery_time(&self) -> Duration {
-        self.recovery_time
     }
 
     /// Adds clients that close their connection, or its sending side, with a request under way. The
@@ -152,7 +118,7 @@ impl Commands for Workload<'_> {
     /// refuse them.
     fn add_final_requests(&self, builder: &mut PlanBuilder<'_, Self>, host: Host) {
         let choice = builder.choice.on("final").at(host.0.into());
-        let at = builder.heal + 200 * MS + self.recovery_time.as_micros();
+        let at = builder.heal + 200 * MS + self.faults.recovery_time.as_micros();
         let requests = self.burst(FINAL_CLIENT, choice, FINAL_REQUESTS);
         builder.open(host, FINAL_CLIENT, at);
         builder.say(host, FINAL_CLIENT, at + CLIENT_DELAY.as_micros(), requests);

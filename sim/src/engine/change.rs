@@ -65,10 +65,12 @@ impl Run<'_> {
                 Ok(())
             }
             Change::Damage(direction, permille) => {
-                match (change.message_fault(), &mut self.message_faults) {
-                    (Some((_, fault)), Some(faults)) => faults.add(*direction, fault),
-                    (Some(_), None) => {}
-                    (None, _) => self.set_direction(*direction, |state| state.damage = *permille),
+                self.set_direction(*direction, |state| state.damage = *permille);
+                Ok(())
+            }
+            Change::Message(direction, fault) => {
+                if let Some(faults) = &mut self.message_faults {
+                    faults.add(*direction, *fault);
                 }
                 Ok(())
             }

@@ -1,7 +1,7 @@
 //! Applies a plan's faults of single messages to the bytes that arrive on a link.
 
 use crate::names::Host;
-use crate::plan::{Direction, MessageFault, Plan};
+use crate::plan::{Change, Direction, MessageFault, Plan};
 use crate::wire::Message;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -32,7 +32,7 @@ impl MessageFaults {
     /// Returns `None` for a plan without these faults, whose streams nobody needs to parse.
     pub(super) fn of(plan: &Plan) -> Option<Self> {
         let mut events = plan.events.iter();
-        let is_needed = events.any(|event| event.change.message_fault().is_some());
+        let is_needed = events.any(|event| matches!(event.change, Change::Message(..)));
         is_needed.then(Self::default)
     }
 

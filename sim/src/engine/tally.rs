@@ -95,10 +95,8 @@ impl Run<'_> {
             Change::Clog(way) => ("clog", self.any_direction(way, |state| !state.clogged)),
             Change::Lag(_, by) => ("lag", by != Duration::ZERO),
             Change::Connects(_, outcome) => ("connects", outcome != Connects::Work),
-            Change::Damage(_, permille) => match change.message_fault() {
-                Some((_, fault)) => (fault.name(), true),
-                None => ("damage", permille > 0),
-            },
+            Change::Damage(_, permille) => ("damage", permille > 0),
+            Change::Message(_, fault) => (fault.name(), true),
             Change::Buffer(_, bytes) => ("buffer", bytes > 0),
             Change::Reset(way) => ("reset", self.has_link(way)),
             Change::HalfOpen(way) => ("half-open", self.has_link(way)),

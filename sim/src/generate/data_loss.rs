@@ -18,7 +18,7 @@ impl<C: Commands> PlanBuilder<'_, C> {
     /// is when an empty disk does harm, since a peer is about to rely on the message.
     pub(super) fn draw_aimed_losses(&mut self) -> u64 {
         let choice = self.choice.on("aimed losses");
-        let most = self.commands.tolerated_disk_losses();
+        let most = self.faults.lost_disks;
         if most == 0 || !self.families.crash || !choice.chance(200) || !self.has_requests(choice) {
             return 0;
         }
@@ -27,8 +27,9 @@ impl<C: Commands> PlanBuilder<'_, C> {
         count
     }
 
-    /// Adds the operator's actions for the disks that a trial run has taken.
-    pub(super) fn replace_disks(&mut self, added: &[ScheduledChange]) {
+    /// Adds the changes of a trial run, and the operator's actions for the disks that it has taken.
+    pub(super) fn add_trial_run(&mut self, added: &[ScheduledChange]) {
+        self.plan.events.extend_from_slice(added);
         for (index, event) in added.iter().enumerate() {
             if let Change::Disk(host, DiskFault::Lose) = event.change {
                 let start = added[index..]
@@ -38,6 +39,7 @@ impl<C: Commands> PlanBuilder<'_, C> {
                 self.commands.add_replacement(self, host, back);
             }
         }
+        self.plan.events.sort_by_key(|event| event.at);
     }
 
     /// Adds lost disks and damaged files to some of the plans with crashes. Returns whether it did.
@@ -47,7 +49,7 @@ impl<C: Commands> PlanBuilder<'_, C> {
         }
         let known = self.plan.events.len();
         let choice = self.choice.on("lost disks");
-        let most = self.commands.tolerated_disk_losses();
+        let most = self.faults.lost_disks;
         if most > 0 && choice.chance(200) {
             for index in 0..choice.on("count").between(1, most.into()) {
                 self.lose_disk(choice.at(index));
@@ -55,7 +57,7 @@ impl<C: Commands> PlanBuilder<'_, C> {
         }
         let choice = self.choice.on("damaged files");
         // The server may not start again, so there must be a majority without it.
-        if self.commands.tolerates_damaged_files() && self.plan.hosts >= 3 && choice.chance(100) {
+        if self.faults.damaged_files && self.plan.hosts >= 3 && choice.chance(100) {
             self.damage_files(choice);
         }
         self.plan.events.len() > known

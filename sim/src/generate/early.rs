@@ -10,7 +10,7 @@ impl<C: Commands> PlanBuilder<'_, C> {
     /// Adds a few faults to some plans. They are over when the schedule's own faults begin.
     pub(super) fn add_early_faults(&mut self, has_message_faults: bool) {
         let choice = self.choice.on("early faults");
-        if !self.commands.tolerates_early_faults() || !choice.chance(150) {
+        if !self.faults.early_faults || !choice.chance(150) {
             return;
         }
         let mut kinds = Kind::weighted(self.families);

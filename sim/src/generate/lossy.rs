@@ -67,7 +67,8 @@ impl LossyLinks {
                 self.faults += 1;
                 let both = false;
                 let fate = choice.on("fate").pick(&self.fates);
-                changes.extend(fate.map(|fate| fate.on(Direction { from, to, both })));
+                changes
+                    .extend(fate.map(|&fate| Change::Message(Direction { from, to, both }, fate)));
             }
         });
         changes

@@ -10,7 +10,7 @@ impl<C: Commands> PlanBuilder<'_, C> {
     pub(super) fn add_message_faults(&mut self, profile: Profile) -> bool {
         let choice = self.choice.on("messages");
         let hosts = u64::from(self.plan.hosts);
-        let is_wanted = self.commands.tolerates_unreliable_messages()
+        let is_wanted = self.faults.unreliable_messages
             && matches!(profile, Profile::Chaos | Profile::Swarm)
             && hosts > 1
             && choice.chance(500);
@@ -37,5 +37,5 @@ pub(super) fn message_fault(from: Host, to: Host, choice: Choice) -> Change {
         _ => MessageFault::Delay(number + 1),
     };
     let both = false;
-    fault.on(Direction { from, to, both })
+    Change::Message(Direction { from, to, both }, fault)
 }

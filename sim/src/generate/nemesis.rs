@@ -4,7 +4,7 @@
 
 use super::aim::{Cue, Cues};
 use super::data_loss::disk_loss;
-use super::draft::{Draft, Tactic};
+use super::draft::{Tactic, Trial};
 use super::exchanges::{Exchange, Exchanges, Rounds};
 use super::faults::{Kind, any_host};
 use super::interruptions::Interruptions;
@@ -15,7 +15,7 @@ use super::trial::{Director, flight};
 use super::{MS, WARM_UP};
 use crate::names::Host;
 use crate::observer::{Context, DiskEvent, Ending, Event, Observer, Violation};
-use crate::plan::{Change, Plan, ScheduledChange};
+use crate::plan::{Change, Plan};
 use crate::random::Choice;
 use crate::wire::Describe;
 use chatroom_machine::Machine;
@@ -35,8 +35,6 @@ enum Action {
 /// Watches the run, and decides on requests and faults. Times are in microseconds.
 pub(super) struct Nemesis<'a> {
     plan: &'a Plan,
-    /// The plan's changes without the subject's own, which it adds to the nemesis's too.
-    generated: &'a [ScheduledChange],
     /// The kinds of single faults to aim at cues.
     kinds: &'a [Kind],
     exchanges: Option<Box<dyn Rounds>>,
@@ -62,23 +60,23 @@ pub(super) struct Nemesis<'a> {
 }
 
 impl<'a> Nemesis<'a> {
-    pub(super) fn new(plan: &'a Plan, draft: &'a Draft, describe: Describe<'a>) -> Self {
+    pub(super) fn new(plan: &'a Plan, trial: &'a Trial, describe: Describe<'a>) -> Self {
         let choice = Choice::seed(plan.seed).on("nemesis");
         let flight = flight(plan);
         let mut kinds = &[][..];
         let mut exchanges: Option<Box<dyn Rounds>> = None;
-        let may_restart = match &draft.tactic {
+        let may_restart = match &trial.tactic {
             Tactic::Strikes(strikes) => {
                 kinds = strikes;
                 kinds.contains(&Kind::Crash)
             }
             Tactic::Majority(majority) => {
-                let rounds = Exchanges::new(majority.clone(), flight, draft.scale, choice);
+                let rounds = Exchanges::new(majority.clone(), flight, trial.scale, choice);
                 exchanges = Some(Box::new(rounds));
                 majority.may_crash()
             }
             Tactic::Interruptions(majority) => {
-                let rounds = Interruptions::new(majority.clone(), flight, draft.scale, choice);
+                let rounds = Interruptions::new(majority.clone(), flight, trial.scale, choice);
                 exchanges = Some(Box::new(rounds));
                 majority.may_crash()
             }
@@ -91,17 +89,16 @@ impl<'a> Nemesis<'a> {
                 .below(faulty_time >> choice.on("soon").below(8));
         let mut nemesis = Self {
             plan,
-            generated: &draft.plan.events,
             kinds,
             exchanges,
             may_restart,
-            has_message_faults: draft.has_message_faults,
-            lossy: LossyLinks::draw(choice.on("lossy")).filter(|_| draft.has_message_faults),
-            disk_losses: (draft.disk_losses, first_loss),
+            has_message_faults: trial.has_message_faults,
+            lossy: LossyLinks::draw(choice.on("lossy")).filter(|_| trial.has_message_faults),
+            disk_losses: (trial.disk_losses, first_loss),
             cue_counts: BTreeMap::new(),
-            scale: draft.scale,
-            traffic: Traffic::new(&draft.requests),
-            cues: Cues::new(draft.scale),
+            scale: trial.scale,
+            traffic: Traffic::new(&trial.requests),
+            cues: Cues::new(trial.scale),
             describe,
             choice,
             agenda: BTreeMap::new(),
@@ -123,7 +120,7 @@ impl<'a> Nemesis<'a> {
     fn schedule_change(&mut self, at: u64, change: Change) {
         self.schedule(at, Action::Change(change.clone()));
         if let Change::Start(host) = change {
-            let events = self.generated.iter();
+            let events = self.plan.events.iter();
             let mut events = events.skip_while(|event| event.change != change);
             let started = events.next().map(|event| event.at);
             for event in events.take_while(|event| Some(event.at) == started) {

@@ -75,6 +75,14 @@ macro_rules! families {
         }
 
         impl Families {
+            /// Every family.
+            pub const ALL: Self = Self { $($name: true,)* };
+
+            /// Returns the families that are in both sets.
+            pub(super) const fn and(self, other: Self) -> Self {
+                Self { $($name: self.$name && other.$name,)* }
+            }
+
             /// Returns the kinds of faults that `profile` enables. For [`Profile::Swarm`], `choice`
             /// selects a random subset.
             #[must_use]

@@ -5,7 +5,7 @@
 
 use super::MS;
 use super::aim::{Cue, Cues};
-use super::draft::Draft;
+use super::draft::Trial;
 use super::small::Material;
 use super::steps::Steps;
 use super::trial::{Director, flight};
@@ -75,21 +75,21 @@ pub(super) struct Race<'a> {
 impl<'a> Race<'a> {
     pub(super) fn new(
         plan: &'a Plan,
-        (draft, material): (&Draft, &'a Material),
+        (trial, material): (&Trial, &'a Material),
         choice: Choice,
         describe: Describe<'a>,
     ) -> Self {
         let most = (2 << choice.on("length").below(3)) + 1;
-        let begin = choice.on("begin").between(150 * MS, 700 * MS) * draft.scale;
+        let begin = choice.on("begin").between(150 * MS, 700 * MS) * trial.scale;
         let mut race = Self {
             plan,
             describe,
             choice,
-            scale: draft.scale,
-            steps: Steps::new(plan, material, draft, choice),
+            scale: trial.scale,
+            steps: Steps::new(plan, material, trial, choice),
             step_count: choice.on("steps").between(2, most),
             begins_at_once: material.earliest == 0 && choice.on("at once").chance(150),
-            cues: Cues::new(draft.scale),
+            cues: Cues::new(trial.scale),
             stage: Stage::Step(0, Wait::default()),
             wake_at: (begin + 5 * flight(plan)).max(material.earliest),
             is_stalled: false,

@@ -23,7 +23,7 @@ impl<C: Commands> PlanBuilder<'_, C> {
         let mut kinds = self.draw_kinds(choice.on("kinds"));
         self.add_delays(choice.on("delays"));
         self.add_rounds(&kinds, choice);
-        // A subject that removes a kind of fault should find it here, and not only after the trial run.
+        // The trial run aims only the kinds that some round has.
         let events = &self.plan.events;
         kinds.retain(|kind| events.iter().any(|event| kind.begins_with(&event.change)));
         Tactic::Strikes(kinds)

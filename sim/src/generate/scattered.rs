@@ -88,7 +88,7 @@ impl<C: Commands> PlanBuilder<'_, C> {
     /// Removes the last server from the grid, and adds it again.
     pub(super) fn members(&mut self) {
         let rest = self.plan.hosts - 1;
-        if !self.families.members || !self.commands.can_resize() || rest < 2 {
+        if !self.families.members || !self.faults.can_resize || rest < 2 {
             return;
         }
         let choice = self.choice.on("members");
@@ -170,7 +170,7 @@ impl<C: Commands> PlanBuilder<'_, C> {
                         Connects::Refused
                     };
                     // Servers dial only after a connection breaks.
-                    if families.connects {
+                    if families.connects && self.faults.families.reset {
                         self.push(at + 1, Change::Reset(direction));
                     }
                     let end = Change::Connects(direction, Connects::Work);

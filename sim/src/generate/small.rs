@@ -3,7 +3,7 @@
 //! In a long run, later writes cover the damage of a race before any client sees it. A small run
 //! costs a fraction of a long one, so a seed tries several, and its plan is the first that fails.
 
-use super::draft::{Draft, Tactic};
+use super::draft::{Tactic, Trial};
 use super::race::Race;
 use super::trial::direct;
 use super::{Commands, Families, MS, PlanBuilder, WARM_UP};
@@ -47,12 +47,11 @@ impl<C: Commands> PlanBuilder<'_, C> {
             let request = |index| self.commands.small_request(is_read, choice(index));
             indices.by_ref().take(count).map(request).collect()
         };
-        let may_begin_early = self.commands.tolerates_early_faults();
         Tactic::Small(Material {
             count: (3 * u64::from(C::SMALL_RUNS)).div_ceil(self.plan.hosts.into()),
             families: self.families,
-            has_volumes: self.commands.has_volumes(),
-            earliest: if may_begin_early { 0 } else { WARM_UP },
+            has_volumes: self.faults.has_volumes,
+            earliest: if self.faults.early_faults { 0 } else { WARM_UP },
             listener: C::LISTENER,
             greeting: self.commands.greeting(0),
             writes: requests(WRITES, false),
@@ -72,23 +71,23 @@ struct Attempt {
     is_stalled: bool,
 }
 
-/// Tries small runs on `plan`, and returns the changes of the one that becomes the seed's. `submit`
+/// Tries small runs on `plan`, and returns the changes of the one that becomes the seed's. `finish`
 /// returns the complete plan with some changes.
 pub(super) fn search<S: Subject>(
     subject: &S,
     plan: &Plan,
-    (draft, material): (&Draft, &Material),
-    submit: impl Fn(Vec<ScheduledChange>) -> Plan,
+    (trial, material): (&Trial, &Material),
+    finish: impl Fn(&[ScheduledChange]) -> Plan,
 ) -> Vec<ScheduledChange> {
     // Otherwise each attempt takes two runs.
     let cost = if subject.checks_trial_runs() { 1 } else { 2 };
     let mut kept: Option<Attempt> = None;
     for number in 0..material.count.div_ceil(cost) {
-        let choice = draft.choice.on("small runs").at(number);
-        let Some(attempt) = attempt(subject, plan, (draft, material), choice) else {
+        let choice = trial.choice.on("small runs").at(number);
+        let Some(attempt) = attempt(subject, plan, (trial, material), choice) else {
             break;
         };
-        if attempt.is_suspect && fails(subject, &submit(attempt.added.clone())) {
+        if attempt.is_suspect && fails(subject, &finish(&attempt.added)) {
             return attempt.added;
         }
         // Only the seed's plan goes on until the servers must have recovered. A run whose reads
@@ -104,7 +103,7 @@ pub(super) fn search<S: Subject>(
 fn attempt<S: Subject>(
     subject: &S,
     plan: &Plan,
-    source: (&Draft, &Material),
+    source: (&Trial, &Material),
     choice: Choice,
 ) -> Option<Attempt> {
     let (world, checker) = prepare(subject, plan).ok()?;
@@ -129,16 +128,16 @@ fn fails(subject: &impl Subject, plan: &Plan) -> bool {
 fn run<W: World, J: Observer<W::Machine>>(
     world: &W,
     plan: &Plan,
-    (draft, material): (&Draft, &Material),
+    (trial, material): (&Trial, &Material),
     choice: Choice,
     checker: Option<J>,
 ) -> Attempt {
     let describe = |message: &[u8]| world.describe(message);
-    let race = Race::new(plan, (draft, material), choice, &describe);
+    let race = Race::new(plan, (trial, material), choice, &describe);
     let mut engine = Engine::new(world, plan, (race, checker))
         .without_hash()
         .without_backtrace();
-    if draft.has_message_faults {
+    if trial.has_message_faults {
         engine.expect_message_faults();
     }
     let added = direct(&mut engine);

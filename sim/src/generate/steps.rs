@@ -5,7 +5,7 @@
 
 use super::aim::Cue;
 use super::data_loss::disk_loss;
-use super::draft::Draft;
+use super::draft::Trial;
 use super::faults::{any_host, crash, links};
 use super::majority::Majority;
 use super::messages::message_fault;
@@ -45,7 +45,7 @@ enum Step {
 impl Step {
     /// Returns the kinds of steps of a run, each as many times as its weight. A run has only some of
     /// those that the plan allows, so that they repeat.
-    fn weighted(hosts: u16, material: &Material, draft: &Draft, choice: Choice) -> Vec<Self> {
+    fn weighted(hosts: u16, material: &Material, trial: &Trial, choice: Choice) -> Vec<Self> {
         let families = material.families;
         let exchanges = hosts > 2 && choice.on("exchanges").chance(400);
         let share = if exchanges { 200 } else { 600 };
@@ -60,8 +60,8 @@ impl Step {
             (Self::Exchange, exchanges, 8),
             (Self::Hold, holds, 2),
             (Self::Break, families.reset && has(Self::Break), 2),
-            (Self::Disturb, draft.has_message_faults, 4),
-            (Self::LoseDisk, draft.disk_losses > 0, 4),
+            (Self::Disturb, trial.has_message_faults, 4),
+            (Self::LoseDisk, trial.disk_losses > 0, 4),
             (Self::Crash, crashes, 4),
             (Self::Pause, pauses, 2),
             (Self::Forget, forgets, 3),
@@ -103,15 +103,15 @@ pub(super) struct Steps<'a> {
 }
 
 impl<'a> Steps<'a> {
-    pub(super) fn new(plan: &Plan, material: &'a Material, draft: &Draft, choice: Choice) -> Self {
+    pub(super) fn new(plan: &Plan, material: &'a Material, trial: &Trial, choice: Choice) -> Self {
         Self {
             now: 0,
             running: BTreeSet::new(),
             unanswered: BTreeMap::new(),
             hosts: (0..plan.hosts).map(Host).collect(),
             material,
-            weighted: Step::weighted(plan.hosts, material, draft, choice),
-            disk_losses: draft.disk_losses,
+            weighted: Step::weighted(plan.hosts, material, trial, choice),
+            disk_losses: trial.disk_losses,
             writes: &material.writes,
             reads: &material.early_reads,
             asked: Vec::new(),

@@ -8,7 +8,7 @@ impl<C: Commands> PlanBuilder<'_, C> {
     /// Draws a factor, stretches the plan by it, and returns it. At the largest factor, a long fault
     /// lasts about as long as the protocol may take to recover.
     pub(super) fn stretch(&mut self) -> u64 {
-        let ratio = 2 * self.commands.recovery_time().as_micros() / RECOVERY_TIME.as_micros();
+        let ratio = 2 * self.faults.recovery_time.as_micros() / RECOVERY_TIME.as_micros();
         // The protocol may have shorter timeouts too.
         let halvings = self.choice.on("stretch").below(4);
         let scale = (ratio.saturating_sub(1) >> halvings).max(1);

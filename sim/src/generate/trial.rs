@@ -3,181 +3,46 @@
 //! The completed plan repeats the trial run exactly, because each added change is applied at the
 //! point where the engine would schedule it if it were already in the plan. So if a checker has
 //! watched the trial run and found nothing, the plan need not run again.
-//!
-//! A plan that still awaits its trial run means something only to the generator that drafted it.
-//! Another generator may make the same draft and yet aim other faults, so the draft names its
-//! release, and all other releases refuse it.
 
-use super::draft::{self, Draft, Tactic};
+use super::draft::{Draft, Tactic, Trial};
 use super::nemesis::Nemesis;
-use super::{Profile, power_cuts, small};
-use crate::engine::{Engine, Outcome, World, panics};
+use super::small;
+use crate::engine::{Engine, Outcome, World};
 use crate::observer::Observer;
-use crate::plan::{Change, Plan, ScheduledChange, excerpt};
-use crate::subject::{AnySubject, Subject, prepare};
+use crate::plan::{Change, Plan, ScheduledChange};
+use crate::subject::{Subject, prepare};
 use chatroom_machine::Instant;
 
-const RELEASE: &str = env!("CARGO_PKG_VERSION");
-
-/// The plan of a seed, ready to be checked.
-pub(crate) struct Completed<J> {
-    pub(crate) plan: Plan,
-    /// Whether the subject's edits have cost the plan its trial run, or some of its faults.
-    pub(crate) is_weakened: bool,
-    /// The checked run of `plan`, if the trial run was one.
-    pub(crate) outcome: Option<Outcome<J>>,
-}
-
-impl<J> Completed<J> {
-    const fn unchecked(plan: Plan, is_weakened: bool) -> Self {
-        Self {
-            plan,
-            is_weakened,
-            outcome: None,
-        }
-    }
-}
-
-/// Returns the plan of a seed, with the changes of its trial run. If `is_checked`, a checker watches
-/// that run.
-pub(crate) fn complete_seed<S: Subject>(
+/// Returns the plan of a draft, with the changes of its trial run. If `is_checked`, a checker watches
+/// that run, and its outcome is returned too if it shows that the plan passes.
+pub(crate) fn complete<S: Subject>(
     subject: &S,
-    seed: u64,
-    profile: Profile,
+    draft: &Draft<'_>,
     is_checked: bool,
-) -> Completed<S::Judge> {
-    let (plan, draft) = draft::capture(subject, seed, profile);
-    let completed = complete(subject, (seed, profile), plan, draft.as_ref(), is_checked);
-    match &completed.outcome {
+) -> (Plan, Option<Outcome<S::Judge>>) {
+    let plan = &draft.plan;
+    let Some((trial, finish)) = &draft.trial else {
+        return (plan.clone(), None);
+    };
+    let finish = |added: &[ScheduledChange]| finish(plan.clone(), added);
+    if let Tactic::Small(material) = &trial.tactic {
+        let added = small::search(subject, plan, (trial, material), finish);
+        return (finish(&added), None);
+    }
+    let Ok((world, checker)) = prepare(subject, plan) else {
+        // Whoever runs the plan gets the error.
+        return (plan.clone(), None);
+    };
+    let (added, outcome) = run(&world, plan, trial, is_checked.then_some(checker));
+    if outcome.as_ref().is_some_and(|run| run.violation.is_some()) {
         // A checker that stops the run also stops the nemesis. It may even be wrong, since it was
         // prepared for fewer faults.
-        Some(run) if run.violation.is_some() => complete_seed(subject, seed, profile, false),
-        Some(_) | None => completed,
+        return complete(subject, draft, false);
     }
-}
-
-/// Returns the value of the note that marks a draft.
-pub(super) fn note(profile: Profile) -> String {
-    format!("{profile} {RELEASE}")
-}
-
-/// Returns the profile of a plan that this release has drafted.
-pub(crate) fn profile(plan: &Plan) -> Option<Profile> {
-    let (profile, release) = plan.notes.get(draft::NOTE)?.split_once(' ')?;
-    profile.parse().ok().filter(|_| release == RELEASE)
-}
-
-/// Explains why a draft whose note has this value is refused.
-pub(crate) fn refusal(value: &str) -> String {
-    format!(
-        "the note trial-run is {:?}, expected a complete plan: the requests and faults that this \
-         note stands for cannot be reproduced, because the release, the workload or the plan has \
-         changed. With the code that wrote the plan, save a complete one with `sim shrink`, \
-         `sim run --output` or `AnySubject::plan`. To run only the plan's lines, delete the note",
-        excerpt(value)
-    )
-}
-
-/// Returns whether completing a draft gives the plan of its seed.
-pub(crate) fn is_reproducible(subject: &dyn AnySubject, plan: &Plan) -> bool {
-    // A subject that only ever judges given plans may have no generator.
-    let of_seed = |profile| panics::catch(|| subject.plan(plan.seed, profile)).ok();
-    let expected = profile(plan).and_then(of_seed);
-    expected.is_some() && subject.after_trial_run(plan) == expected
-}
-
-/// Completes a plan that a caller has got from [`Subject::plan`]. Returns `None` if it is complete.
-pub(crate) fn resume(subject: &impl Subject, plan: &Plan) -> Option<Plan> {
-    if !plan.notes.contains_key(draft::NOTE) {
-        let has_power_cuts = plan.notes.contains_key(power_cuts::NOTE);
-        return has_power_cuts.then(|| settle(plan.clone()));
-    }
-    // `Plan::check` refuses the draft of another release.
-    let profile = profile(plan)?;
-    Some(match draft_of(subject, plan, profile) {
-        Some(draft) => {
-            let seed = (plan.seed, profile);
-            complete(subject, seed, plan.clone(), draft.as_ref(), false).plan
-        }
-        // Nobody can ask the caller what its edits would make of further changes.
-        None => settle(plan.clone()),
-    })
-}
-
-/// Returns whether a plan awaits a trial run that [`resume`] has to leave out.
-pub(crate) fn is_lost(subject: &impl Subject, plan: &Plan) -> bool {
-    profile(plan).is_some_and(|profile| draft_of(subject, plan, profile).is_none())
-}
-
-/// Returns what the generator drafts for `plan`, or `None` if the subject generates another plan.
-fn draft_of(subject: &impl Subject, plan: &Plan, profile: Profile) -> Option<Option<Draft>> {
-    // A subject that only ever judges given plans may have no generator.
-    let (original, draft) = panics::catch(|| draft::capture(subject, plan.seed, profile)).ok()?;
-    (original == *plan).then_some(draft)
-}
-
-/// Removes the generator's notes from a plan, and puts its changes in order.
-fn settle(mut plan: Plan) -> Plan {
-    if plan.notes.remove(draft::NOTE).is_some() {
-        plan.events.sort_by_key(|event| event.at);
-    }
-    power_cuts::restore(&mut plan);
-    plan
-}
-
-fn complete<S: Subject>(
-    subject: &S,
-    seed: (u64, Profile),
-    plan: Plan,
-    draft: Option<&Draft>,
-    is_checked: bool,
-) -> Completed<S::Judge> {
-    let wants_trial = plan.notes.contains_key(draft::NOTE);
-    let mut plan = settle(plan);
-    let Some(draft) = draft.filter(|_| wants_trial) else {
-        return Completed::unchecked(plan, wants_trial);
-    };
-    let generated = settle(draft.plan.clone());
-    let is_intact = (plan.hosts, plan.phases.heal) == (generated.hosts, generated.phases.heal)
-        && contains(&plan.events, &generated.events);
-    // The checked run reports an invalid plan.
-    let prepared = is_intact.then(|| prepare(subject, &plan));
-    let Some(Ok((world, checker))) = prepared else {
-        return Completed::unchecked(plan, true);
-    };
-    let submit = |added| settle(draft.submit(subject, seed, added));
-    let (added, mut outcome) = match &draft.tactic {
-        Tactic::Small(material) => (
-            small::search(subject, &plan, (draft, material), submit),
-            None,
-        ),
-        _ => run(&world, &plan, draft, is_checked.then_some(checker)),
-    };
-    plan.events.extend_from_slice(&added);
-    plan.events.sort_by_key(|event| event.at);
-    let allowed = submit(added);
-    let mut is_weakened = false;
-    if allowed != plan {
-        plan.events.retain(|event| event.change.client().is_none());
-        is_weakened = !contains(&allowed.events, &plan.events);
-        plan = allowed;
-        // Only a violation says something about this seed: that it needs an unchecked trial run.
-        outcome = outcome.filter(|run| run.violation.is_some());
-    }
-    Completed {
-        plan,
-        is_weakened,
-        outcome,
-    }
-}
-
-/// Returns whether `all` has each of `some`. Both are sorted by time.
-fn contains(all: &[ScheduledChange], some: &[ScheduledChange]) -> bool {
-    some.iter().all(|event| {
-        let later = &all[all.partition_point(|other| other.at < event.at)..];
-        let mut simultaneous = later.iter().take_while(|other| other.at == event.at);
-        simultaneous.any(|other| other == event)
-    })
+    let completed = finish(&added);
+    // The trial run lacked whatever an operator does about its lost disks.
+    let is_same_run = completed.events.len() == plan.events.len() + added.len();
+    (completed, outcome.filter(|_| is_same_run))
 }
 
 /// Returns the changes that the nemesis makes. With a checker, also runs on to the end of the plan,
@@ -185,12 +50,12 @@ fn contains(all: &[ScheduledChange], some: &[ScheduledChange]) -> bool {
 fn run<W: World, J: Observer<W::Machine>>(
     world: &W,
     plan: &Plan,
-    draft: &Draft,
+    trial: &Trial,
     checker: Option<J>,
 ) -> (Vec<ScheduledChange>, Option<Outcome<J>>) {
     let is_checked = checker.is_some();
     let describe = |message: &[u8]| world.describe(message);
-    let nemesis = Nemesis::new(plan, draft, &describe);
+    let nemesis = Nemesis::new(plan, trial, &describe);
     let mut engine = Engine::new(world, plan, (nemesis, checker))
         .without_hash()
         .without_backtrace();

@@ -4,7 +4,7 @@ use super::Plan;
 use super::limits::NUMERIC_NOTES;
 
 /// The notes that the engine, the generator and the commands read or write for any protocol.
-const COMMON_NOTES: [&str; 16] = [
+const COMMON_NOTES: [&str; 14] = [
     "broken",
     "counts",
     "driver",
@@ -12,13 +12,11 @@ const COMMON_NOTES: [&str; 16] = [
     "finds",
     "options",
     "path",
-    "power-cuts",
     "profile",
     "protocol",
     "reaches",
     "recall",
     "saved-for",
-    "trial-run",
     "violates",
     "waives",
 ];

@@ -1,7 +1,6 @@
 //! The limits on a plan, and the error type for invalid plans.
 
 use super::{Change, Direction, DiskFault, Net, Plan, ScheduledChange};
-use crate::generate::{TRIAL_RUN_NOTE, trial};
 use crate::names::Host;
 use std::fmt;
 
@@ -38,7 +37,6 @@ const CLOGS_PASS_DIALS_NOTE: &str = "clogs-pass-dials";
 /// The key of the note that sets [`Plan::repaired_net`].
 pub(crate) const HEAL_NET_NOTE: &str = "heal-repairs-net";
 /// The key of the note that tells a world that a trial run may take disks.
-#[doc(hidden)]
 pub const LOSES_DISKS_NOTE: &str = "loses-disks";
 pub(super) const NUMERIC_NOTES: [&str; 7] = [
     CLOGS_PASS_DIALS_NOTE,
@@ -185,12 +183,6 @@ impl Plan {
             0,
             MAX_NOTES as u64,
         )?;
-        if let Some(value) = self.notes.get(TRIAL_RUN_NOTE)
-            && trial::profile(self).is_none()
-        {
-            let line = line_of(&format!("note {TRIAL_RUN_NOTE}"));
-            return fault(line, trial::refusal(value));
-        }
         for key in NUMERIC_NOTES {
             if let Some(value) = self.notes.get(key)
                 && value.parse::<u64>().is_err()
@@ -247,6 +239,7 @@ impl Plan {
             | Change::Connects(direction, _)
             | Change::Lag(direction, _)
             | Change::Damage(direction, _)
+            | Change::Message(direction, _)
             | Change::Buffer(direction, _)
                 if direction.from == direction.to =>
             {
@@ -260,9 +253,7 @@ impl Plan {
             Change::Disk(_, DiskFault::Slow(span)) if span.as_micros() > MAX_MOMENT => {
                 too("the duration", MAX_MOMENT)
             }
-            Change::Damage(_, permille) if *permille > 1000 && change.message_fault().is_none() => {
-                too("the share", 1000)
-            }
+            Change::Damage(_, permille) if *permille > 1000 => too("the share", 1000),
             Change::Buffer(_, bytes) if *bytes > MAX_BUFFER => too("the buffer", MAX_BUFFER.into()),
             Change::Drift(_, ppm) if ppm.unsigned_abs() > MAX_DRIFT => {
                 too("the drift", MAX_DRIFT.into())
@@ -289,6 +280,7 @@ impl Plan {
             | Change::Reset(_)
             | Change::HalfOpen(_)
             | Change::Damage(..)
+            | Change::Message(..)
             | Change::Buffer(..)
             | Change::Disk(..)
             | Change::Heal

@@ -116,7 +116,8 @@ impl<'a> Line<'a> {
         }
         if let Some(fault) = MessageFault::named(word) {
             let direction = self.direction()?;
-            return Ok(fault(self.number("a count up to 65535")?).on(direction));
+            let count = self.number("a count up to 65535")?;
+            return Ok(Change::Message(direction, fault(count)));
         }
         Ok(match word {
             "start" => Change::Start(self.host()?),

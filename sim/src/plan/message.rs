@@ -1,13 +1,8 @@
 //! Faults of single messages between servers, for protocols that were written for datagrams.
-//!
-//! Users match [`Change`] exhaustively, so these faults can have no variant of their own. They are
-//! values of [`Change::Damage`] that no share can have.
-
-use super::{Change, Direction};
 
 /// What happens to the next message that arrives in a direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum MessageFault {
+pub enum MessageFault {
     /// It is lost, and so is this number of further ones.
     Lose(u16),
     /// It arrives again after this number of further lines, including heartbeats.
@@ -35,29 +30,5 @@ impl MessageFault {
         match self {
             Self::Lose(number) | Self::Duplicate(number) | Self::Delay(number) => number,
         }
-    }
-
-    pub(crate) fn on(self, direction: Direction) -> Change {
-        let tag: u32 = match self {
-            Self::Lose(_) => 0xfff1,
-            Self::Duplicate(_) => 0xfff2,
-            Self::Delay(_) => 0xfff3,
-        };
-        Change::Damage(direction, tag << 16 | u32::from(self.number()))
-    }
-}
-
-impl Change {
-    pub(crate) fn message_fault(&self) -> Option<(Direction, MessageFault)> {
-        let Self::Damage(direction, value) = *self else {
-            return None;
-        };
-        let kind = match value >> 16 {
-            0xfff1 => MessageFault::Lose,
-            0xfff2 => MessageFault::Duplicate,
-            0xfff3 => MessageFault::Delay,
-            _ => return None,
-        };
-        Some((direction, kind(value as u16)))
     }
 }

@@ -6,6 +6,7 @@ mod disk;
 mod limits;
 mod line;
 mod message;
+mod stored_drafts;
 mod text;
 
 pub use disk::{DiskFamilies, DiskFault, add_disk_faults, add_old_disk};
@@ -18,7 +19,7 @@ pub use limits::{
     MAX_TEXT, PlanError, fault,
 };
 pub use line::{excerpt, wrong};
-pub(crate) use message::MessageFault;
+pub use message::MessageFault;
 
 use crate::names::{Client, Host};
 use chatroom_machine::ListenerId;
@@ -57,8 +58,8 @@ pub struct Plan {
 /// [`end`](Phases::end); the others are for checkers and generators.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Phases {
-    /// The end of the warm-up, in which the grid starts. Generated plans have no faults before, unless
-    /// their workload [tolerates early ones](crate::generate::Commands::tolerates_early_faults).
+    /// The end of the warm-up, in which the grid starts. Before it, generated plans have only a
+    /// few [early faults](crate::generate::FaultModel::early_faults).
     pub warm_up: Instant,
     /// The end of the period in which faults are injected.
     pub trouble: Instant,
@@ -155,11 +156,10 @@ pub enum Change {
     HalfOpen(Direction),
     /// Flips a bit in this many of 1000 chunks in a direction; zero ends the fault. Only for tests
     /// of robustness: TCP's checksum keeps such damage rare.
-    ///
-    /// Some unspecified values beyond 1000 stand for the lines `lose-message`, `duplicate-message` and
-    /// `delay-message`. Generated plans have them only [on
-    /// request](crate::generate::Commands::tolerates_unreliable_messages).
     Damage(Direction, u32),
+    /// Loses, duplicates or delays the next message in a direction. Generated plans have these faults
+    /// only [on request](crate::generate::FaultModel::unreliable_messages).
+    Message(Direction, MessageFault),
     /// Sets the buffer size, in bytes, of connections in a direction; zero restores the default.
     /// Bytes already in flight are not lost.
     Buffer(Direction, u32),
@@ -317,11 +317,10 @@ impl Plan {
 }
 
 impl Change {
-    /// Returns whether the change makes a link flip bits. Lost, duplicated and delayed messages are
-    /// values of [`Damage`](Self::Damage) too, but they corrupt nothing.
+    /// Returns whether the change makes a link flip bits.
     #[must_use]
     pub const fn corrupts_link(&self) -> bool {
-        matches!(self, Self::Damage(_, 1..=1000))
+        matches!(self, Self::Damage(_, 1..))
     }
 
     /// Returns the client that makes the change, or `None` if it is a change to the grid.
@@ -351,6 +350,7 @@ impl Change {
             | Self::Reset(_)
             | Self::HalfOpen(_)
             | Self::Damage(..)
+            | Self::Message(..)
             | Self::Buffer(..)
             | Self::Disk(..)
             | Self::Heal => None,
@@ -380,6 +380,7 @@ impl Change {
             | Self::Reset(direction)
             | Self::HalfOpen(direction)
             | Self::Damage(direction, _)
+            | Self::Message(direction, _)
             | Self::Buffer(direction, _) => [Some(direction.from), Some(direction.to)],
             Self::Heal => [None, None],
             Self::Open(client, _)

@@ -23,6 +23,7 @@
 
 use super::limits::fault;
 use super::line::{Line, wrong};
+use super::stored_drafts::{expand_power_cuts, refuse_trial_run};
 use super::{
     Change, Connects, CrashMode, Direction, MAX_EVENTS, MAX_TEXT, Net, Phases, Plan, PlanError,
     ScheduledChange,
@@ -107,10 +108,10 @@ impl fmt::Display for Change {
             }
             Self::Reset(direction) => write!(f, "reset {direction}"),
             Self::HalfOpen(direction) => write!(f, "half-open {direction}"),
-            Self::Damage(direction, permille) => match self.message_fault() {
-                Some((_, fault)) => write!(f, "{} {direction} {}", fault.name(), fault.number()),
-                None => write!(f, "damage {direction} {permille}"),
-            },
+            Self::Damage(direction, permille) => write!(f, "damage {direction} {permille}"),
+            Self::Message(direction, fault) => {
+                write!(f, "{} {direction} {}", fault.name(), fault.number())
+            }
             Self::Buffer(direction, bytes) => write!(f, "buffer {direction} {bytes}"),
             Self::Disk(host, fault) => fault.write(*host, f),
             Self::Heal => f.write_str("heal"),
@@ -285,7 +286,8 @@ impl Head {
         let [warm_up, trouble, heal, end] = self.phases;
         let end = end.ok_or_else(|| missing("end"))?;
         let or_end = |moment: Option<u64>| Instant::from_micros(moment.unwrap_or(end));
-        let plan = Plan {
+        refuse_trial_run(self.lines.get("note trial-run").copied())?;
+        let mut plan = Plan {
             seed: self.seed.ok_or_else(|| missing("seed"))?,
             hosts: self.hosts.ok_or_else(|| missing("hosts"))?,
             phases: Phases {
@@ -303,6 +305,7 @@ impl Head {
         for (event, line) in plan.events.iter().zip(lines) {
             plan.check_event(event).map_err(on(*line))?;
         }
+        expand_power_cuts(&mut plan);
         Ok(plan)
     }
 }
@@ -324,6 +327,7 @@ mod tests {
             start 0|kill 1 fin|kill 1 rst|kill 2 silence|pause 1|resume 1|stop 3|jump 1 500|\
             drift 2 -400|starve 0 on|cut 0>1|mend 0=1|clog 2>0|unclog 2=0|lag 0>1 99|\
             connects 1>0 hang|reset 0=3|half-open 3>0|damage 1=2 10|buffer 0>2 16|heal|\
+            lose-message 0>1 0|duplicate-message 1=2 65535|delay-message 2>0 3|\
             open 0/1 1|finish 0/1|leave 0/1|deaf 3/0 off";
         for (at, word) in text.split('|').enumerate() {
             let mut line = Line {

@@ -18,7 +18,7 @@ impl Hosts {
     pub(super) fn effect(&self, change: &Change) -> Effect {
         let (effect, applies) = match *change {
             // These outlast a restart, so a server that is down may still meet them.
-            Change::Cut(_) | Change::Clog(_) => (Effect::Lasting, true),
+            Change::Cut(_) | Change::Clog(_) | Change::Message(..) => (Effect::Lasting, true),
             Change::Lag(_, by) | Change::Disk(_, DiskFault::Slow(by)) => {
                 (Effect::Lasting, by > Duration::ZERO)
             }
@@ -106,6 +106,7 @@ const fn direction(change: &mut Change) -> Option<&mut Direction> {
         | Change::Lag(link, _)
         | Change::Connects(link, _)
         | Change::Damage(link, _)
+        | Change::Message(link, _)
         | Change::Buffer(link, _) => Some(link),
         _ => None,
     }
@@ -124,7 +125,7 @@ pub(super) fn ends(fault: &Change, later: &Change) -> bool {
             one == other && discriminant(old) == discriminant(new)
         }
         // An observer cannot see when a fault of a single message has struck.
-        _ if fault.message_fault().or(later.message_fault()).is_some() => false,
+        (Change::Message(..), _) => false,
         _ => discriminant(fault) == discriminant(later) && fault.hosts() == later.hosts(),
     }
 }

@@ -1,7 +1,7 @@
 //! Saves and describes the smallest plan that fails a property test.
 
 use crate::failure::Failure;
-use crate::generate::Profile;
+use crate::generate::{Draft, Profile};
 use crate::observer::{Context, Event, Observer, Violation};
 use crate::plan::{Plan, PlanError};
 use crate::shrink::Budget;
@@ -41,8 +41,8 @@ impl<S: Subject> Subject for Failing<'_, S> {
     type World = S::World;
     type Judge = (S::Judge, FailsAtTheEnd);
 
-    fn plan(&self, seed: u64, profile: Profile) -> Plan {
-        self.0.plan(seed, profile)
+    fn draft(&self, seed: u64, profile: Profile) -> Draft<'_> {
+        self.0.draft(seed, profile)
     }
 
     fn prepare(&self, plan: &Plan) -> Result<(Self::World, Self::Judge), PlanError> {

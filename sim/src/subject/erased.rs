@@ -4,7 +4,7 @@ use super::Subject;
 use crate::disk::{DiskError, SimDisk};
 use crate::engine::erased::{AnyEvent, AnyMachine, AnyWorld, typed};
 use crate::engine::{Spawn, World};
-use crate::generate::Profile;
+use crate::generate::{Draft, Profile};
 use crate::names::Host;
 use crate::observer::{Context, Event, Observer, Violation};
 use crate::plan::{Plan, PlanError};
@@ -26,8 +26,8 @@ impl<S: Subject + 'static> Subject for Erased<S> {
     type World = ErasedWorld;
     type Judge = Box<dyn AnyChecker>;
 
-    fn plan(&self, seed: u64, profile: Profile) -> Plan {
-        self.0.plan(seed, profile)
+    fn draft(&self, seed: u64, profile: Profile) -> Draft<'_> {
+        self.0.draft(seed, profile)
     }
 
     fn prepare(&self, plan: &Plan) -> Result<(Self::World, Self::Judge), PlanError> {
@@ -52,6 +52,10 @@ impl<S: Subject + 'static> Subject for Erased<S> {
 
     fn known_notes(&self) -> Option<&[&str]> {
         self.0.known_notes()
+    }
+
+    fn offers_quiet_start(&self) -> bool {
+        self.0.offers_quiet_start()
     }
 
     fn sometimes(checker: Self::Judge) -> Sometimes {

@@ -1,6 +1,6 @@
 //! Records a run for people to read, up to the end of the step in which a property is violated.
 
-use super::{AnySubject, Subject, prepare};
+use super::{Subject, prepare};
 use crate::engine::{Engine, World, panics};
 use crate::names::Host;
 use crate::observer::{Context, Event, Observer, Violation};
@@ -60,8 +60,6 @@ pub(super) fn record(
     plan: &Plan,
     recorder: Recorder,
 ) -> Result<(Recorder, Option<Violation>), PlanError> {
-    let completed = subject.after_trial_run(plan);
-    let plan = completed.as_ref().unwrap_or(plan);
     let (world, checker) = prepare(subject, plan)?;
     let violation = None;
     let reporter = Reporter {

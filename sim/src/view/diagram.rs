@@ -420,7 +420,6 @@ impl<'a> Bands<'a> {
             Change::Connects(direction, how) => {
                 self.direction(index, "connects", *direction, label(*how != Connects::Work));
             }
-            Change::Damage(..) if change.message_fault().is_some() => {}
             Change::Damage(direction, permille) => {
                 self.direction(index, "damage", *direction, label(*permille > 0));
             }
@@ -480,6 +479,7 @@ impl<'a> Bands<'a> {
             | Change::Resize(..)
             | Change::Reset(_)
             | Change::HalfOpen(_)
+            | Change::Message(..)
             | Change::Open(..)
             | Change::Say(..)
             | Change::Finish(_)

@@ -7,7 +7,7 @@ use chatroom_machine::{
 };
 use chatroom_machine::{Duration, Instant};
 use chatroom_sim::engine::{Spawn, World};
-use chatroom_sim::generate::Profile;
+use chatroom_sim::generate::{Draft, Profile};
 use chatroom_sim::names::Host;
 use chatroom_sim::plan::{Change, Plan, PlanError};
 use chatroom_sim::subject::Subject;
@@ -412,12 +412,12 @@ impl Subject for Toys {
     type Judge = ();
 
     /// Three hosts run for ten seconds without a fault.
-    fn plan(&self, seed: u64, _: Profile) -> Plan {
+    fn draft(&self, seed: u64, _: Profile) -> Draft<'_> {
         let mut plan = Plan::new(seed, 3, Instant::from_micros(10_000_000));
         for host in 0..plan.hosts {
             plan.push(Instant::ZERO, Change::Start(Host(host)));
         }
-        plan
+        plan.into()
     }
 
     fn prepare(&self, _: &Plan) -> Result<(Self, ()), PlanError> {

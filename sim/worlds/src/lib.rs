@@ -15,7 +15,7 @@
 //! use chatroom_sim::trace::Recorder;
 //! use chatroom_worlds::chat::{Grid, Setup, generate, server};
 //!
-//! let plan = generate(7, Profile::Crash);
+//! let plan = generate(7, Profile::Crash).plan;
 //! let grid = Grid::new(Setup::of(&plan)?, server);
 //! let outcome = run(&grid, &plan, Recorder::default());
 //! assert!(outcome.violation.is_none());

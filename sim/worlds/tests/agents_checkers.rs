@@ -9,7 +9,7 @@ use chatroom_sim::engine::run;
 use chatroom_sim::generate::Profile;
 use chatroom_sim::observer::{Context, Event, Observer, Violation};
 use chatroom_sim::plan::Plan;
-use chatroom_sim::subject::{Subject, judge};
+use chatroom_sim::subject::{AnySubject, Subject, judge};
 use chatroom_worlds::agents::AgentServers;
 
 /// Returns a plan of 20 s with four servers, in which client 0/0 is connected and has asked for

@@ -13,6 +13,7 @@ use chatroom_sim::generate::Profile;
 use chatroom_sim::names::{Client, Host};
 use chatroom_sim::plan::{Change, Plan};
 use chatroom_sim::shrink::Budget;
+use chatroom_sim::subject::AnySubject;
 use chatroom_sim::sweep::Sweep;
 use chatroom_sim::trace::{Record, Recorder};
 use std::collections::BTreeSet;
@@ -92,7 +93,7 @@ fn other_profiles_pass() {
 
 #[test]
 fn plan_out_of_bounds_is_rejected() {
-    let fair = generate(1, Profile::Calm);
+    let fair = generate(1, Profile::Calm).plan;
     let refused = |change: &dyn Fn(&mut Plan), said: &str| {
         let mut plan = fair.clone();
         change(&mut plan);
@@ -157,7 +158,7 @@ fn profiles_are_parsed_by_name() {
 #[test]
 fn saved_plan_runs_like_its_seed() {
     for seed in 0..20 {
-        let plan = generate(seed, Profile::Swarm);
+        let plan = ChatServers::new(server).plan(seed, Profile::Swarm);
         let read = Plan::parse(plan.to_string().as_bytes()).expect("a printed plan is read back");
         assert_eq!(read, plan);
         let judged = judge(server, &read).expect("a generated plan is within its bounds");

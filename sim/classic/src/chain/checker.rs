@@ -292,7 +292,7 @@ impl Judge {
             self.stays_broken = Some(Cause::CORRUPTION);
         } else if faults
             .iter()
-            .any(|fault| matches!(fault, Change::Damage(..)))
+            .any(|fault| matches!(fault, Change::Message(..)))
         {
             // Nothing repeats a message that a standing session has lost.
             self.stays_broken.get_or_insert(BEYOND_CRASHES);

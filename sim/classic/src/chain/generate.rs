@@ -5,14 +5,14 @@
 use super::checker::REPAIR;
 use chatroom_core::MASTERS;
 use chatroom_machine::{Instant, ListenerId};
-use chatroom_sim::generate::{Commands, END, MS, PlanBuilder, Profile};
+use chatroom_sim::generate::{Commands, Draft, END, FaultModel, MS, PlanBuilder, Profile};
 use chatroom_sim::names::Host;
-use chatroom_sim::plan::{Change, Plan};
+use chatroom_sim::plan::Change;
 use chatroom_sim::random::Choice;
 
 struct Clients;
 
-pub(super) fn generate(seed: u64, profile: Profile) -> Plan {
+pub(super) fn generate(seed: u64, profile: Profile) -> Draft<'static> {
     chatroom_sim::generate::generate(seed, profile, |plan, _, _| {
         plan.notes.insert("protocol".into(), "chain".into());
         plan.notes.insert("profile".into(), profile.to_string());
@@ -34,18 +34,18 @@ fn request(choice: Choice) -> String {
 impl Commands for Clients {
     const NAME: &'static str = "chain";
     const LISTENER: ListenerId = MASTERS;
+    const SMALL_RUNS: u8 = 0;
+
+    fn faults(&self) -> FaultModel {
+        FaultModel {
+            progresses_with: Some(1),
+            ..FaultModel::default()
+        }
+    }
 
     fn burst(&self, _: u8, choice: Choice, count: u64) -> Vec<u8> {
         let requests: String = (0..count).map(|i| request(choice.at(i))).collect();
         requests.into_bytes()
-    }
-
-    fn tolerates_early_faults(&self) -> bool {
-        true
-    }
-
-    fn needed_servers(&self, _: u16) -> u16 {
-        1
     }
 
     fn crash(&self) -> Option<&'static [u8]> {

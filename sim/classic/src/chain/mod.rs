@@ -10,7 +10,7 @@ use crate::advice::refused;
 use chatroom_chain::{Broken, Chain, Options};
 use chatroom_core::{Config, Node};
 use chatroom_sim::engine::{Spawn, World};
-use chatroom_sim::generate::Profile;
+use chatroom_sim::generate::{Draft, Profile};
 use chatroom_sim::lines::ByLine;
 use chatroom_sim::plan::{Plan, PlanError};
 use chatroom_sim::sometimes::Sometimes;
@@ -38,7 +38,7 @@ impl Subject for ChainServers {
     type World = Self;
     type Judge = ByLine<Judge>;
 
-    fn plan(&self, seed: u64, profile: Profile) -> Plan {
+    fn draft(&self, seed: u64, profile: Profile) -> Draft<'_> {
         generate::generate(seed, profile)
     }
 

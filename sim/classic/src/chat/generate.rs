@@ -6,9 +6,11 @@ use super::Setup;
 use super::payload::{garbage, text};
 use chatroom_chat::{LINKS, MASTERS};
 use chatroom_machine::ListenerId;
-use chatroom_sim::generate::{Commands, END, Families, MS, PlanBuilder, Profile};
+use chatroom_sim::generate::{
+    Commands, Draft, END, Families, FaultModel, MS, PlanBuilder, Profile,
+};
 use chatroom_sim::names::{Client, Host};
-use chatroom_sim::plan::{Change, Plan};
+use chatroom_sim::plan::Change;
 use chatroom_sim::random::Choice;
 
 /// The time from the end of all faults until the last clients connect, in microseconds.
@@ -44,9 +46,9 @@ struct Clients {
     max_message: usize,
 }
 
-/// Returns the plan of a seed.
+/// Returns the draft of a seed's plan.
 #[must_use]
-pub fn generate(seed: u64, profile: Profile) -> Plan {
+pub fn generate(seed: u64, profile: Profile) -> Draft<'static> {
     chatroom_sim::generate::generate(seed, profile, |plan, families, choice| {
         let mut setup = Setup {
             profile,
@@ -126,6 +128,15 @@ impl Clients {
 impl Commands for Clients {
     const NAME: &'static str = "chat";
     const LISTENER: ListenerId = MASTERS;
+    const SMALL_RUNS: u8 = 0;
+
+    fn faults(&self) -> FaultModel {
+        FaultModel {
+            progresses_with: Some(1),
+            can_resize: true,
+            ..FaultModel::default()
+        }
+    }
 
     fn burst(&self, number: u8, choice: Choice, count: u64) -> Vec<u8> {
         let mut bytes = Vec::new();
@@ -135,18 +146,6 @@ impl Commands for Clients {
             self.broadcast(number, choice.at(if again { i - 1 } else { i }), &mut bytes);
         }
         bytes
-    }
-
-    fn can_resize(&self) -> bool {
-        true
-    }
-
-    fn tolerates_early_faults(&self) -> bool {
-        true
-    }
-
-    fn needed_servers(&self, _: u16) -> u16 {
-        1
     }
 
     fn crash(&self) -> Option<&'static [u8]> {

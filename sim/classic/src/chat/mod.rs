@@ -23,7 +23,7 @@ use broken::{Broken, Defect};
 use chatroom_chat::{ChatServer, Config, Counters, Gauges, NodeEvent};
 use chatroom_machine::{Checked, Machine};
 use chatroom_sim::engine::{Spawn, World};
-use chatroom_sim::generate::Profile;
+use chatroom_sim::generate::{Draft, Profile};
 use chatroom_sim::plan::{Plan, PlanError};
 use chatroom_sim::sometimes::Sometimes;
 use chatroom_sim::subject::{self, Judged, Subject};
@@ -142,7 +142,7 @@ impl<M: Chat, F: Fn(Config) -> M + Clone> Subject for ChatServers<F> {
     type World = Grid<F>;
     type Judge = Judge;
 
-    fn plan(&self, seed: u64, profile: Profile) -> Plan {
+    fn draft(&self, seed: u64, profile: Profile) -> Draft<'_> {
         generate(seed, profile)
     }
 

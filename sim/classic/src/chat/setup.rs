@@ -115,7 +115,7 @@ fn check_bounds(plan: &Plan) -> Result<(), PlanError> {
                 ),
             );
         }
-        if matches!(event.change, Change::Damage(_, 1..)) && !event.change.corrupts_link() {
+        if matches!(event.change, Change::Message(..)) {
             return fault(
                 0,
                 format!(

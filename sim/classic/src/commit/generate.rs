@@ -4,9 +4,9 @@ use super::checker::{ANSWER, RECOVERY};
 use crate::slow;
 use chatroom_commit::MASTERS;
 use chatroom_machine::{Duration, Instant, ListenerId};
-use chatroom_sim::generate::{Commands, MS, PlanBuilder, Profile, WARM_UP};
+use chatroom_sim::generate::{Commands, Draft, FaultModel, MS, PlanBuilder, Profile, WARM_UP};
 use chatroom_sim::names::Host;
-use chatroom_sim::plan::{Change, CrashMode, Plan};
+use chatroom_sim::plan::{Change, CrashMode};
 use chatroom_sim::random::Choice;
 
 /// The number of the client, on each host, that connects after all faults have ended.
@@ -41,7 +41,7 @@ const CRASH_COMMANDS: [(&str, u64); 6] = [
     ("crashPartialCommit", 3),
 ];
 
-pub(super) fn generate(seed: u64, profile: Profile, works_alone: bool) -> Plan {
+pub(super) fn generate(seed: u64, profile: Profile, works_alone: bool) -> Draft<'static> {
     chatroom_sim::generate::generate(seed, profile, |plan, _, choice| {
         slow::draw(plan, profile, choice);
         let profile = profile.to_string();
@@ -180,26 +180,20 @@ fn add_cascade(builder: &mut PlanBuilder<'_, Clients>, choice: Choice) {
 impl Commands for Clients {
     const NAME: &'static str = "commit";
     const LISTENER: ListenerId = MASTERS;
+    const SMALL_RUNS: u8 = 0;
+
+    fn faults(&self) -> FaultModel {
+        FaultModel {
+            has_volumes: true,
+            notices_old_disks: true,
+            progresses_with: self.works_alone.then_some(1),
+            ..FaultModel::default()
+        }
+    }
 
     fn burst(&self, _: u8, choice: Choice, count: u64) -> Vec<u8> {
         let adds = (0..count.min(3)).map(|i| format!("add b{i} u{}\n", choice.at(i).below(1000)));
         adds.collect::<String>().into_bytes()
-    }
-
-    fn has_volumes(&self) -> bool {
-        true
-    }
-
-    fn notices_old_disks(&self) -> bool {
-        true
-    }
-
-    fn tolerates_early_faults(&self) -> bool {
-        true
-    }
-
-    fn needed_servers(&self, hosts: u16) -> u16 {
-        if self.works_alone { 1 } else { hosts / 2 + 1 }
     }
 
     fn crash(&self) -> Option<&'static [u8]> {

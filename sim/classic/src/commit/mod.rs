@@ -32,7 +32,7 @@ use crate::slow;
 use chatroom_commit::{Broken, Commit, Options, PaxosCommit};
 use chatroom_core::{Node, Times};
 use chatroom_sim::engine::{Spawn, World};
-use chatroom_sim::generate::Profile;
+use chatroom_sim::generate::{Draft, Profile};
 use chatroom_sim::lines::ByLine;
 use chatroom_sim::plan::{Plan, PlanError, fault};
 use chatroom_sim::sometimes::Sometimes;
@@ -107,9 +107,7 @@ impl<P: Replica<Options = Options<Broken>>> World for Playlists<P> {
         config.protocol = self.options.clone();
         config.times = self.times.clone();
         match Node::new(config) {
-            Ok(server) if self.options.rules.0.is_some() => server
-                .without_witness()
-                .with_release(env!("CARGO_PKG_VERSION"), P::VERSION),
+            Ok(server) if self.options.rules.0.is_some() => server.without_witness(),
             Ok(server) => server,
             Err(error) => panic!("the defaults are out of their bounds: {error}"),
         }
@@ -120,12 +118,15 @@ impl<P: Replica<Options = Options<Broken>>> Subject for Playlists<P> {
     type World = Self;
     type Judge = ByLine<Judge>;
 
-    fn plan(&self, seed: u64, profile: Profile) -> Plan {
-        let mut plan = generate::generate(seed, profile, !P::BY_MAJORITY);
+    fn draft(&self, seed: u64, profile: Profile) -> Draft<'_> {
+        let mut draft = generate::generate(seed, profile, !P::BY_MAJORITY);
         if let Some(name) = self.algorithm() {
-            plan.notes.insert("commit".to_owned(), name.to_owned());
+            draft
+                .plan
+                .notes
+                .insert("commit".to_owned(), name.to_owned());
         }
-        plan
+        draft
     }
 
     /// The plan's note (key-value setting) `pipeline` is the number of concurrent transactions, 1

@@ -10,9 +10,9 @@ use crate::paxos::{
 use crate::slow;
 use chatroom_machine::ListenerId;
 use chatroom_paxos::MASTERS;
-use chatroom_sim::generate::{Commands, MS, PlanBuilder, Profile, WARM_UP};
+use chatroom_sim::generate::{Commands, Draft, FaultModel, MS, PlanBuilder, Profile, WARM_UP};
 use chatroom_sim::names::Host;
-use chatroom_sim::plan::{Change, DiskFault, Plan};
+use chatroom_sim::plan::{Change, DiskFault};
 use chatroom_sim::random::Choice;
 
 /// The time from the end of all faults to the last write and reads on each server, in microseconds.
@@ -38,9 +38,9 @@ struct Clients {
     disk_losses: u8,
 }
 
-/// Returns the plan of a seed.
+/// Returns the draft of a seed's plan.
 #[must_use]
-pub fn generate(seed: u64, profile: Profile) -> Plan {
+pub fn generate(seed: u64, profile: Profile) -> Draft<'static> {
     generate_with_greeting(seed, profile, None)
 }
 
@@ -49,7 +49,7 @@ pub(crate) fn generate_with_greeting(
     seed: u64,
     profile: Profile,
     greeting: Option<&'static [u8]>,
-) -> Plan {
+) -> Draft<'static> {
     chatroom_sim::generate::generate(seed, profile, |plan, _, choice| {
         slow::draw(plan, profile, choice);
         plan.notes.insert("protocol".to_owned(), "kv".to_owned());
@@ -307,7 +307,16 @@ fn add_total_losses(builder: &mut PlanBuilder<'_, Clients>, host: Host) {
 impl Commands for Clients {
     const NAME: &'static str = "kv";
     const LISTENER: ListenerId = MASTERS;
-    const SMALL_RUNS: u8 = 10;
+
+    fn faults(&self) -> FaultModel {
+        FaultModel {
+            has_volumes: true,
+            notices_old_disks: true,
+            damaged_files: true,
+            lost_disks: self.disk_losses,
+            ..FaultModel::default()
+        }
+    }
 
     /// Client 0 writes and client 1 reads, so that a write that is stuck at a deposed leader does not
     /// hold back the reads there.
@@ -343,28 +352,8 @@ impl Commands for Clients {
         self.greeting
     }
 
-    fn has_volumes(&self) -> bool {
-        true
-    }
-
-    fn notices_old_disks(&self) -> bool {
-        true
-    }
-
-    fn tolerates_damaged_files(&self) -> bool {
-        true
-    }
-
-    fn tolerated_disk_losses(&self) -> u8 {
-        self.disk_losses
-    }
-
     fn add_replacement(&self, builder: &mut PlanBuilder<'_, Self>, host: Host, at: u64) {
         replace_member(builder, host, at);
-    }
-
-    fn tolerates_early_faults(&self) -> bool {
-        true
     }
 
     fn crash(&self) -> Option<&'static [u8]> {

@@ -38,7 +38,7 @@ pub use replies::REPLY;
 
 use crate::paxos::{Service, decoder};
 use chatroom_paxos::{KeyValue, Sessions};
-use chatroom_sim::generate::Profile;
+use chatroom_sim::generate::{Draft, Profile};
 use chatroom_sim::plan::Plan;
 use chatroom_sim::sometimes::Sometimes;
 
@@ -50,7 +50,7 @@ impl Service for Store {
 
     const OPTIONS: &'static str = " --protocol kv";
 
-    fn plan(seed: u64, profile: Profile) -> Plan {
+    fn draft(seed: u64, profile: Profile) -> Draft<'static> {
         generate(seed, profile)
     }
 

@@ -113,10 +113,6 @@ impl<S: Fillable> AnySubject for WithSmallDisks<S> {
         }
     }
 
-    fn after_trial_run(&self, plan: &Plan) -> Option<Plan> {
-        self.0.after_trial_run(plan)
-    }
-
     fn judge(&self, plan: &Plan) -> Result<Judged, PlanError> {
         let filled = self.run(plan, Detail::Hash);
         filled.map_or_else(|| self.0.judge(plan), |filled| Ok(filled?.0))
@@ -125,10 +121,6 @@ impl<S: Fillable> AnySubject for WithSmallDisks<S> {
     fn verdict(&self, plan: &Plan) -> Result<Verdict, PlanError> {
         let filled = self.run(plan, Detail::None);
         filled.map_or_else(|| self.0.verdict(plan), |filled| Ok(filled?.0.verdict))
-    }
-
-    fn record(&self, plan: &Plan) -> Result<(Recorder, Option<Violation>), PlanError> {
-        self.record_with(plan, Recorder::default())
     }
 
     fn record_with(

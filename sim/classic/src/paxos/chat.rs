@@ -4,7 +4,7 @@ use super::checker::Judge;
 use super::generate::generate;
 use super::servers::{Service, decoder};
 use chatroom_paxos::{ChatRoom, OrderedChat};
-use chatroom_sim::generate::Profile;
+use chatroom_sim::generate::{Draft, Profile};
 use chatroom_sim::plan::Plan;
 use chatroom_sim::sometimes::Sometimes;
 
@@ -77,7 +77,7 @@ macro_rules! services {
 
             const OPTIONS: &'static str = $options;
 
-            fn plan(seed: u64, profile: Profile) -> Plan {
+            fn draft(seed: u64, profile: Profile) -> Draft<'static> {
                 generate($chat, seed, profile)
             }
 

@@ -6,7 +6,7 @@ use super::chat::Chat;
 use crate::slow;
 use chatroom_machine::{Instant, ListenerId};
 use chatroom_paxos::MASTERS;
-use chatroom_sim::generate::{Commands, END, MS, PlanBuilder, Profile};
+use chatroom_sim::generate::{Commands, Draft, END, FaultModel, MS, PlanBuilder, Profile};
 use chatroom_sim::names::Host;
 use chatroom_sim::plan::{Change, Plan};
 use chatroom_sim::random::Choice;
@@ -38,7 +38,7 @@ struct Clients {
     disk_losses: u8,
 }
 
-pub(super) fn generate(chat: Chat, seed: u64, profile: Profile) -> Plan {
+pub(super) fn generate(chat: Chat, seed: u64, profile: Profile) -> Draft<'static> {
     chatroom_sim::generate::generate(seed, profile, |plan, _, choice| {
         slow::draw(plan, profile, choice);
         let profile = profile.to_string();
@@ -154,7 +154,18 @@ impl Clients {
 impl Commands for Clients {
     const NAME: &'static str = "paxos";
     const LISTENER: ListenerId = MASTERS;
-    const SMALL_RUNS: u8 = 10;
+
+    fn faults(&self) -> FaultModel {
+        FaultModel {
+            has_volumes: true,
+            notices_old_disks: true,
+            damaged_files: true,
+            lost_disks: self.disk_losses,
+            // Without disks, the log would be lost with a majority, and nothing could be checked after that.
+            most_down: self.is_ephemeral.then_some((self.hosts - 1) / 2),
+            ..FaultModel::default()
+        }
+    }
 
     fn burst(&self, _: u8, choice: Choice, count: u64) -> Vec<u8> {
         let id = |i| choice.at(i).bits() % RANDOM_IDS;
@@ -169,33 +180,8 @@ impl Commands for Clients {
         }
     }
 
-    fn has_volumes(&self) -> bool {
-        true
-    }
-
-    fn notices_old_disks(&self) -> bool {
-        true
-    }
-
-    fn tolerates_damaged_files(&self) -> bool {
-        true
-    }
-
-    fn tolerated_disk_losses(&self) -> u8 {
-        self.disk_losses
-    }
-
-    /// Without disks, the log would be lost with a majority, and nothing could be checked after that.
-    fn tolerated_outages(&self) -> Option<u16> {
-        self.is_ephemeral.then_some((self.hosts - 1) / 2)
-    }
-
     fn add_replacement(&self, builder: &mut PlanBuilder<'_, Self>, host: Host, at: u64) {
         replace_member(builder, host, at);
-    }
-
-    fn tolerates_early_faults(&self) -> bool {
-        true
     }
 
     fn crash(&self) -> Option<&'static [u8]> {

@@ -8,7 +8,7 @@ use chatroom_paxos::{
     Broken, ChatRoom, Defect, InitialQuorum, Node, Options, Paxos, StateMachine, Times, Value,
 };
 use chatroom_sim::engine::{Spawn, World};
-use chatroom_sim::generate::Profile;
+use chatroom_sim::generate::{Draft, Profile};
 use chatroom_sim::lines::{ByLine, LineObserver};
 use chatroom_sim::plan::{Change, DiskFault, LOSES_DISKS_NOTE, Plan, PlanError, fault};
 use chatroom_sim::sometimes::Sometimes;
@@ -27,8 +27,8 @@ pub trait Service: StateMachine + 'static {
     /// The command-line options that select the service, each preceded by a space.
     const OPTIONS: &'static str;
 
-    /// Returns the plan of a seed.
-    fn plan(seed: u64, profile: Profile) -> Plan;
+    /// Returns the draft of a seed's plan.
+    fn draft(seed: u64, profile: Profile) -> Draft<'static>;
 
     /// Creates a checker for a run of this plan.
     fn judge(plan: &Plan) -> Self::Judge;
@@ -143,8 +143,8 @@ impl<S: Service> Subject for Servers<S> {
     type World = Self;
     type Judge = ByLine<S::Judge>;
 
-    fn plan(&self, seed: u64, profile: Profile) -> Plan {
-        S::plan(seed, profile)
+    fn draft(&self, seed: u64, profile: Profile) -> Draft<'_> {
+        S::draft(seed, profile)
     }
 
     fn prepare(&self, plan: &Plan) -> Result<(Self, ByLine<S::Judge>), PlanError> {

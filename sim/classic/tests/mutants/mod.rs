@@ -11,10 +11,9 @@ use crate::altered::{self, Altered};
 use crate::committed::compare;
 use chatroom_chat::Config;
 use chatroom_classic_worlds::chat::broken::Broken as Teaching;
-use chatroom_classic_worlds::chat::{Chat, generate, judge, server};
+use chatroom_classic_worlds::chat::{Chat, run_seed, server};
 use chatroom_sim::generate::Profile;
 use chatroom_sim::observer::Violation;
-use chatroom_sim::plan::Plan;
 use chatroom_sim::sweep::{Sweep, Verdict};
 use list::{CHECKERS, Mutant, ServerKind, mutants};
 use std::fmt::Write;
@@ -40,24 +39,22 @@ struct Kill {
     before: Vec<&'static str>,
 }
 
-fn run<M: Chat>(make: impl Fn(Config) -> M + Clone, plan: &Plan) -> Verdict {
-    judge(make, plan)
-        .expect("the plan is within its bounds")
-        .verdict
+fn run<M: Chat>(make: impl Fn(Config) -> M + Clone, seed: u64, profile: Profile) -> Verdict {
+    run_seed(make, seed, profile).verdict
 }
 
 fn violation(mutant: &Mutant, seed: u64) -> Option<Violation> {
-    let plan = generate(seed, mutant.profile);
+    let profile = mutant.profile;
     let verdict = match mutant.server {
         ServerKind::Config(change) => {
             let make = |mut config| {
                 change(&mut config);
                 server(config)
             };
-            run(make, &plan)
+            run(make, seed, profile)
         }
-        ServerKind::Altered(alteration) => run(Altered::make(alteration), &plan),
-        ServerKind::Teaching(bug) => run(|config| Teaching::new(config, bug), &plan),
+        ServerKind::Altered(alteration) => run(Altered::make(alteration), seed, profile),
+        ServerKind::Teaching(bug) => run(|config| Teaching::new(config, bug), seed, profile),
     };
     verdict.violation
 }
@@ -206,13 +203,10 @@ fn each_mutant_is_caught_and_correct_servers_pass() {
         let seeds = seeds.map(|(_, kill)| kill.seeds.max(MIN_CORRECT_SEEDS));
         let seeds = seeds.max().unwrap_or(0);
         assert_passes("the server that ships", seeds, |seed| {
-            run(server, &generate(seed, profile))
+            run(server, seed, profile)
         });
         assert_passes("the altered server without an alteration", seeds, |seed| {
-            run(
-                Altered::make(altered::Fault::None),
-                &generate(seed, profile),
-            )
+            run(Altered::make(altered::Fault::None), seed, profile)
         });
     }
     compare(TABLE, &table(&kills));

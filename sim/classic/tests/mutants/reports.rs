@@ -2,12 +2,12 @@
 
 use crate::altered::{Altered, Fault};
 use chatroom_classic_worlds::chat::broken::{Broken as Teaching, Defect};
-use chatroom_classic_worlds::chat::{Chat, ChatServers, generate, judge, server};
+use chatroom_classic_worlds::chat::{Chat, ChatServers, judge, server};
 use chatroom_sim::failure::Failure;
 use chatroom_sim::generate::Profile;
 use chatroom_sim::plan::{Plan, PlanError};
 use chatroom_sim::shrink::Budget;
-use chatroom_sim::subject::{record, shrink_plan};
+use chatroom_sim::subject::{AnySubject, record, shrink_plan};
 use std::path::Path;
 
 const REPLAY: &str = "chatroom sim replay";
@@ -24,7 +24,7 @@ fn first<M: Chat>(make: impl Fn(chatroom_chat::Config) -> M + Clone, profile: Pr
 fn check<M: Chat>(make: impl Fn(chatroom_chat::Config) -> M + Clone, mut failure: Failure) {
     let subject = ChatServers::new(make.clone());
     // The shrunk plan violates the same property, and cannot be shrunk further.
-    let plan = generate(failure.seed, Profile::Crash);
+    let plan = subject.plan(failure.seed, Profile::Crash);
     let judged = judge(make, &plan).expect("within bounds");
     let found = judged.verdict.violation.expect("it is guilty");
     assert_eq!(found.property, failure.violation.property);
@@ -115,7 +115,7 @@ fn passing_run_is_not_a_failure() {
     let subject = &ChatServers::new(server);
     let budget = Budget::default();
     assert!(Failure::of_seed(subject, 3, Profile::Crash, budget, REPLAY).is_none());
-    let plan = generate(3, Profile::Crash);
+    let plan = subject.plan(3, Profile::Crash);
     assert!(matches!(
         Failure::of_plan(subject, &plan, budget, REPLAY),
         Ok(None)

@@ -7,7 +7,7 @@ use chatroom_core::{
 use chatroom_machine::{Conn, Instant};
 use chatroom_process::Driven;
 use chatroom_sim::engine::{Engine, Spawn, World, run};
-use chatroom_sim::generate::Profile;
+use chatroom_sim::generate::{Draft, Profile};
 use chatroom_sim::names::{Client, Host};
 use chatroom_sim::plan::{Change, Plan, PlanError};
 use chatroom_sim::subject::{Subject, judge};
@@ -71,8 +71,8 @@ impl Subject for Bank {
     type World = Self;
     type Judge = ();
 
-    fn plan(&self, _: u64, _: Profile) -> Plan {
-        deposits(&[], "")
+    fn draft(&self, _: u64, _: Profile) -> Draft<'_> {
+        deposits(&[], "").into()
     }
 
     fn prepare(&self, _: &Plan) -> Result<(Self, ()), PlanError> {

@@ -112,7 +112,7 @@ fn faults_last_about_as_long_as_the_recovery_time() {
         let mut longest = Duration::ZERO;
         for seed in 0..40 {
             let mut paused = BTreeMap::new();
-            for event in Subject::plan(&simulation, seed, Profile::Chaos).events {
+            for event in simulation.draft(seed, Profile::Chaos).plan.events {
                 if let Change::Pause(host) = event.change {
                     paused.insert(host, event.at);
                 } else if let Change::Resume(host) = event.change
@@ -173,7 +173,7 @@ fn faults_and_backlogs_stay_bounded_if_each_fault_causes_a_message() {
         .servers(3)
         .recovery_time(Duration::from_millis(20_000));
     for seed in 120..160 {
-        let events = AnySubject::plan(&simulation, seed, Profile::Crash).events;
+        let events = simulation.plan(seed, Profile::Crash).events;
         assert!(events.len() < 3_000, "seed {seed}: {}", events.len());
         for event in events {
             if let Change::Say(_, bytes) = event.change {
@@ -296,7 +296,8 @@ fn disks_are_lost_just_after_a_message_in_long_and_in_small_runs() {
         .servers(3)
         .lost_disks(1);
     let is_aimed = |draft: Plan| {
-        let records = simulation.record(&draft).unwrap().0.records;
+        let plan = simulation.plan(draft.seed, Profile::Crash);
+        let records = simulation.record(&plan).unwrap().0.records;
         let is_loss =
             |record: &&Record| matches!(record.change, Some(Change::Disk(_, DiskFault::Lose)));
         let losses: Vec<_> = records.iter().filter(is_loss).collect();
@@ -315,7 +316,7 @@ fn disks_are_lost_just_after_a_message_in_long_and_in_small_runs() {
         early.all(|event| event.change.client().is_none())
     };
     for wants_small in [false, true] {
-        let drafts = (0..5_000).map(|seed| Subject::plan(&simulation, seed, Profile::Crash));
+        let drafts = (0..5_000).map(|seed| simulation.draft(seed, Profile::Crash).plan);
         let mut drafts = drafts.filter(|draft| {
             draft.notes.contains_key("loses-disks") && is_small(draft) == wants_small
         });

@@ -183,10 +183,8 @@ fn faults_strike_during_the_warm_up_unless_the_simulation_may_rely_on_it() {
         early.map(|plan| is_small(&plan)).collect()
     };
     let in_long_and_small_runs = BTreeSet::from([false, true]);
-    let observed = || tickets().observer(|_| ());
     assert_eq!(early(tickets()), in_long_and_small_runs);
-    assert_eq!(early(observed().early_faults(true)), in_long_and_small_runs);
-    assert_eq!(early(observed()), BTreeSet::new());
+    assert_eq!(early(tickets().observer(|_| ())), in_long_and_small_runs);
     assert_eq!(early(tickets().early_faults(false)), BTreeSet::new());
 }
 

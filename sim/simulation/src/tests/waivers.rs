@@ -118,7 +118,7 @@ fn a_saved_plan_fails_unless_its_property_is_checked() {
             expected.iter().all(|part| message.contains(part)),
             "{message}"
         );
-        // Plans of earlier releases don't say what they are for, and only get a warning.
+        // A plan that does not say what it is for only gets a warning.
         simulation.assert_plan_passes(&plan(lines).to_string());
     }
 }
@@ -147,23 +147,13 @@ fn a_sweep_must_reach_each_situation() {
 
 #[test]
 fn no_part_of_a_plan_is_dropped_silently() {
-    let mut edited = chatroom_sim::subject::Subject::plan(&tickets(), 0, Profile::Crash);
-    assert_eq!(tickets().advice(&edited), [""; 0]);
-    tickets().assert_plan_passes(&edited.to_string());
+    let generated = tickets().plan(0, Profile::Crash);
+    assert_eq!(tickets().advice(&generated), [""; 0]);
+    tickets().assert_plan_passes(&generated.to_string());
 
-    // Other releases may draft the very same plan, and aim other faults.
-    for value in ["162650904556 x00", "crash", "crash 0.1.5"] {
-        let mut foreign = edited.clone();
-        foreign.notes.insert("trial-run".into(), value.into());
-        let error = tickets().verdict(&foreign).unwrap_err();
-        assert!(error.text.contains("save a complete one"), "{error}");
-    }
-
-    let other_workload = Simulation::<Tickets>::new(|_, _| "another request");
-    let refusal = panic_of(|| other_workload.assert_plan_passes(&edited.to_string()));
+    let unfinished = format!("{generated}note trial-run crash 0.1.6\n");
+    let refusal = panic_of(|| tickets().assert_plan_passes(&unfinished));
     assert!(refusal.contains("save a complete one"), "{refusal}");
 
-    edited.events.pop();
-    assert!(tickets().advice(&edited)[0].contains("trial-run"));
     assert!(tickets().advice(&plan("note most_down 1"))[0].ends_with("did you mean most-down?"));
 }

@@ -3,7 +3,7 @@
 //! No server may show a comment before its post.
 
 use crate::engine::{Spawn, World};
-use crate::generate::{Commands, PlanBuilder, Profile, generate_for};
+use crate::generate::{Commands, Draft, PlanBuilder, Profile, generate_for};
 use crate::names::Host;
 use crate::observer::{Context, Event, Observer, Violation};
 use crate::plan::{Plan, PlanError, fault};
@@ -254,7 +254,7 @@ impl Subject for Forum {
     type World = Self;
     type Judge = Causality;
 
-    fn plan(&self, seed: u64, profile: Profile) -> Plan {
+    fn draft(&self, seed: u64, profile: Profile) -> Draft<'_> {
         generate_for(3, seed, profile, |_, _, _| *self)
     }
 

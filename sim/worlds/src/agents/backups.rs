@@ -19,7 +19,7 @@ use chatroom_agents::Composition;
 use chatroom_agents::flaws::{Flawed, Options};
 use chatroom_core::{Config, Node};
 use chatroom_sim::engine::{Spawn, World};
-use chatroom_sim::generate::Profile;
+use chatroom_sim::generate::{Draft, Profile};
 use chatroom_sim::observer::Violation;
 use chatroom_sim::plan::{Plan, PlanError};
 use chatroom_sim::random::Choice;
@@ -70,8 +70,8 @@ impl Subject for Backups {
     type World = Grid;
     type Judge = Checker;
 
-    fn plan(&self, seed: u64, profile: Profile) -> Plan {
-        generate::backups(seed, profile)
+    fn draft(&self, seed: u64, profile: Profile) -> Draft<'_> {
+        generate::backups(seed, profile).into()
     }
 
     fn prepare(&self, plan: &Plan) -> Result<(Grid, Checker), PlanError> {
@@ -141,20 +141,12 @@ impl<S: AnySubject> AnySubject for WithBackups<S> {
         self.of_seed(seed, profile).seed_verdict(seed, profile)
     }
 
-    fn after_trial_run(&self, plan: &Plan) -> Option<Plan> {
-        self.of(plan).after_trial_run(plan)
-    }
-
     fn judge(&self, plan: &Plan) -> Result<Judged, PlanError> {
         self.of(plan).judge(plan)
     }
 
     fn verdict(&self, plan: &Plan) -> Result<Verdict, PlanError> {
         self.of(plan).verdict(plan)
-    }
-
-    fn record(&self, plan: &Plan) -> Result<(Recorder, Option<Violation>), PlanError> {
-        self.of(plan).record(plan)
     }
 
     fn record_with(

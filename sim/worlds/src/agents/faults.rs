@@ -137,7 +137,10 @@ impl Faults {
                 Change::Jump(_, by) => self.jumps.push((start, by)),
                 Change::Disk(_, Full(_) | Hang(_) | Slow(_)) => {}
                 // The other faults of disks matter only if they cause an outage.
-                Change::Disk(..) | Change::Damage(..) | Change::Resize(..) => continue,
+                Change::Disk(..)
+                | Change::Damage(..)
+                | Change::Message(..)
+                | Change::Resize(..) => continue,
                 _ => {}
             }
             let [Some(one), other] = fault.change.hosts() else {

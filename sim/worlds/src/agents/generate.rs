@@ -25,7 +25,9 @@ use chatroom_classic_worlds::advice::{DURABILITY, unknown_values};
 use chatroom_classic_worlds::slow;
 use chatroom_core::MASTERS;
 use chatroom_machine::ListenerId;
-use chatroom_sim::generate::{Commands, Families, MS, PlanBuilder, Profile, add_fault};
+use chatroom_sim::generate::{
+    Commands, Draft, Families, FaultModel, MS, PlanBuilder, Profile, add_fault,
+};
 use chatroom_sim::names::Host;
 use chatroom_sim::plan::Plan;
 use chatroom_sim::random::Choice;
@@ -78,14 +80,14 @@ pub(super) fn unknown_notes(plan: &Plan) -> Vec<String> {
     unknown_values(plan, &notes)
 }
 
-/// Generates the plan for `seed`. `compositions` is called once the number of hosts is known, and
+/// Generates the draft for `seed`. `compositions` is called once the number of hosts is known, and
 /// returns the initial configuration of agents followed by each later one.
 pub(super) fn generate(
     seed: u64,
     profile: Profile,
     hosts: Option<u16>,
     compositions: impl FnOnce(&mut Plan, Choice) -> Vec<Composition>,
-) -> Plan {
+) -> Draft<'static> {
     let setup = |plan: &mut Plan, _, choice: Choice| {
         slow::draw(plan, profile, choice);
         plan.phases.end = plan.phases.end + super::availability::head_of_line_delay(plan);
@@ -171,6 +173,15 @@ impl Commands for Clients {
     const LISTENER: ListenerId = MASTERS;
     const SMALL_RUNS: u8 = 5;
 
+    fn faults(&self) -> FaultModel {
+        FaultModel {
+            has_volumes: true,
+            damaged_files: true,
+            lost_disks: 1,
+            ..FaultModel::default()
+        }
+    }
+
     fn burst(&self, _: u8, choice: Choice, count: u64) -> Vec<u8> {
         let message = |at| self.any_message(choice.at(at)).into_bytes();
         (0..count).flat_map(message).collect()
@@ -179,22 +190,6 @@ impl Commands for Clients {
     /// Nothing tells which messages only read.
     fn small_request(&self, _: bool, choice: Choice) -> Vec<u8> {
         self.message(self.contended, choice).into_bytes()
-    }
-
-    fn tolerates_early_faults(&self) -> bool {
-        true
-    }
-
-    fn has_volumes(&self) -> bool {
-        true
-    }
-
-    fn tolerates_damaged_files(&self) -> bool {
-        true
-    }
-
-    fn tolerated_disk_losses(&self) -> u8 {
-        1
     }
 
     fn steady_clients(&self) -> u8 {

@@ -74,7 +74,7 @@ use chatroom_classic_worlds::advice::refused;
 use chatroom_classic_worlds::slow;
 use chatroom_core::{Config, Limits, Node, Protocol, Times};
 use chatroom_sim::engine::{Spawn, World};
-use chatroom_sim::generate::Profile;
+use chatroom_sim::generate::{Draft, Profile};
 use chatroom_sim::lines::ByLine;
 use chatroom_sim::plan::{Plan, PlanError, fault};
 use chatroom_sim::sometimes::Sometimes;
@@ -243,11 +243,11 @@ impl<P: Protocol<Event = AgentsEvent> + 'static> Subject for AgentServers<P> {
     type World = AgentWorld<P>;
     type Judge = ByLine<Judge>;
 
-    fn plan(&self, seed: u64, profile: Profile) -> Plan {
+    fn draft(&self, seed: u64, profile: Profile) -> Draft<'_> {
         if self.given.is_none()
             && let Some(scenario) = Scenario::draw(seed, profile)
         {
-            return scenario.plan(seed, profile);
+            return scenario.plan(seed, profile).into();
         }
         let hosts = self.given.as_ref().map(|(_, hosts, _)| *hosts);
         generate::generate(seed, profile, hosts, |plan, choice| match &self.given {

@@ -12,7 +12,7 @@ use crate::agents::generate::GREETING;
 use chatroom_core::MASTERS;
 use chatroom_machine::{Instant, ListenerId};
 use chatroom_sim::generate::{
-    Commands, END, Families, MS, PlanBuilder, Profile, WARM_UP, add_fault, generate_for,
+    Commands, END, Families, FaultModel, MS, PlanBuilder, Profile, WARM_UP, add_fault, generate_for,
 };
 use chatroom_sim::names::{Client, Host};
 use chatroom_sim::plan::{Change, CrashMode, DiskFault, Plan};
@@ -25,13 +25,18 @@ struct OnlyFaults;
 impl Commands for OnlyFaults {
     const NAME: &'static str = SCENARIO;
     const LISTENER: ListenerId = MASTERS;
+    const SMALL_RUNS: u8 = 0;
+
+    fn faults(&self) -> FaultModel {
+        FaultModel {
+            early_faults: false,
+            has_volumes: true,
+            ..FaultModel::default()
+        }
+    }
 
     fn burst(&self, _: u8, _: Choice, _: u64) -> Vec<u8> {
         Vec::new()
-    }
-
-    fn has_volumes(&self) -> bool {
-        true
     }
 
     fn add_requests(&self, _: &mut PlanBuilder<'_, Self>, _: Host) {}
@@ -54,9 +59,9 @@ impl Scenario {
         let mut plan = generate_for(hosts, seed, profile, |_, drawn, _| {
             families = drawn;
             OnlyFaults
-        });
+        })
+        .plan;
         plan.events.retain(|event| event.change.client().is_none());
-        plan.notes.remove("trial-run");
         let mut script = Script {
             plan,
             agents: Vec::new(),
