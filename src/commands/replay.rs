@@ -2,12 +2,12 @@
 
 use crate::recorded::{self, MAX_BYTES, MAX_RECORDINGS, Merged, Recording};
 use chatroom_chat::Chat;
+use chatroom_chat_world::chat::delivery;
 use chatroom_cli::output_format::OutputFormat;
 use chatroom_cli::sim::write_error;
 use chatroom_host::failure::Failure;
 use chatroom_host::output::{print, print_error};
 use chatroom_sim::view::{Page, events};
-use chatroom_worlds::chat::delivery;
 use clap::Args;
 use std::collections::BTreeMap;
 use std::fmt::Write;

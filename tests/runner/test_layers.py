@@ -7,7 +7,7 @@ from tests.runner import cargo, suites
 from tests.runner.cargo import ROOT
 
 SIMULATION = {"core", "machine", "sim", "simulation", "storage"}
-CLASSIC = {"chain", "chat", "classic-worlds", "commit", "consensus", "paxos", "replica", "store"}
+CLASSIC = {"chain", "chat", "chat-world", "classic-worlds", "commit", "consensus", "paxos", "replica", "store"}
 HOST = {"core", "driver", "host", "machine", "record", "runtime-smol", "runtime-std", "storage"}
 
 
@@ -52,7 +52,7 @@ class Layers(unittest.TestCase):
         chosen = suites.core(suites.find_suites(cargo.test_targets()))
         packages = {suite.target.package.removeprefix("chatroom-") for suite in chosen if suite.target}
         built = set().union(*(built_for(package, "normal,build,dev")[0] for package in packages))
-        others = {"chat-world", "driver", "process", "runtime-smol", "runtime-std", "test-drivers"}
+        others = {"driver", "process", "runtime-smol", "runtime-std", "test-drivers"}
         self.assertEqual(built, SIMULATION | CLASSIC | others)
 
     def test_a_part_of_the_tests_has_the_features_of_all(self):

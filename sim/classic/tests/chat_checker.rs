@@ -2,11 +2,11 @@
 //! out or added. The checker must report that event, and nothing on the unaltered run.
 
 use chatroom_chat::{ChatEvent, ChatServer, CloseReason, LINKS, MASTERS, NodeEvent};
-use chatroom_classic_worlds::chat::judge::{
+use chatroom_chat_world::chat::judge::{
     ACCURACY, BOUNDS, COMPLETENESS, EMPTY_START, FIFO, INCARNATION_ORDER, NO_CREATION,
     NO_DUPLICATION, OWN, REPLIES, VALIDITY,
 };
-use chatroom_classic_worlds::chat::{Grid, Judge, Setup, cases, judge, server};
+use chatroom_chat_world::chat::{Grid, Judge, Setup, cases, judge, server};
 use chatroom_machine::{Conn, Disconnect, Duration, Instant, RemoteId};
 use chatroom_sim::engine::run;
 use chatroom_sim::names::{Client, Host, Incarnation, Peer};

@@ -1,7 +1,7 @@
 //! Checks every rule between machine and driver in simulated grids; the engine itself
 //! makes only the fast checks.
 
-use chatroom_classic_worlds::chat::{run_seed, server};
+use chatroom_chat_world::chat::{run_seed, server};
 use chatroom_machine::{Checked, Checks};
 use chatroom_sim::generate::Profile;
 

@@ -4,7 +4,7 @@
 //! the file.
 
 use crate::committed::compare;
-use chatroom_classic_worlds::chat::{ChatServers, delivery, generate, run_seed, script, server};
+use chatroom_chat_world::chat::{ChatServers, delivery, generate, run_seed, script, server};
 use chatroom_machine::{Duration, Instant};
 use chatroom_sim::generate::Profile;
 use chatroom_sim::observer::Violation;

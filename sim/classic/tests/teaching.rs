@@ -2,8 +2,8 @@
 //!
 //! An *incarnation* is one run of a server's process.
 
-use chatroom_classic_worlds::chat::broken::{Broken, Defect};
-use chatroom_classic_worlds::chat::{
+use chatroom_chat_world::chat::broken::{Broken, Defect};
+use chatroom_chat_world::chat::{
     ChatServers, delivery, generate, judge, run_seed, script, server, unfinished_lines,
 };
 use chatroom_machine::{Duration, Instant};

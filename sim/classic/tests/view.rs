@@ -5,7 +5,7 @@
 mod toy;
 
 use chatroom_chat::{ChatEvent, ChatServer, NodeEvent};
-use chatroom_classic_worlds::chat::{Grid, Setup, delivery, generate, server};
+use chatroom_chat_world::chat::{Grid, Setup, delivery, generate, server};
 use chatroom_machine::Machine;
 use chatroom_machine::{Duration, Instant};
 use chatroom_sim::engine::run;

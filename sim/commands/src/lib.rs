@@ -1,9 +1,6 @@
 //! `chatroom sim`: simulates grids of servers, for every protocol. It is a separate
 //! crate, so that the simulators are compiled with optimizations, and only once for the program and
 //! its tests.
-//!
-//! **This crate is internal.** What it gains from version 0.1.5 on is not offered to users, and may
-//! change in any release. What earlier releases have offered stays.
 #![forbid(unsafe_code)]
 #![deny(missing_docs)]
 // The print macros panic when nobody reads the output, so everything is printed through `output`.
@@ -25,6 +22,9 @@ pub use crate::composition::simulate;
 use crate::simulations::{Protocol, Simulation};
 #[cfg(unix)]
 pub use crate::what_if::what_if;
+use chatroom_chat_world::chat;
+use chatroom_chat_world::chat::broken::Defect;
+use chatroom_classic_worlds::{chain, commit, paxos};
 use chatroom_cli::sim::{CheckDeterminism, Replay, Run, Shrink, Trace, read_plan};
 use chatroom_cli::sweep::{Merge, SweepSeeds};
 use chatroom_host::commit_by::CommitBy;
@@ -37,9 +37,7 @@ use chatroom_sim::explore::{self as explorer, AnyModel};
 use chatroom_sim::plan::{MAX_TEXT, Plan};
 use chatroom_sim::subject::AnySubject;
 use chatroom_sim_entities::EntityServers;
-use chatroom_worlds::chat;
-use chatroom_worlds::chat::broken::Defect;
-use chatroom_worlds::{agents, chain, commit, paxos};
+use chatroom_worlds::agents;
 use clap::{Args, Subcommand, ValueEnum};
 use explore::Explore;
 use findings::Finding;

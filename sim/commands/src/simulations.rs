@@ -3,6 +3,12 @@
 //! The *explorer* is the model checker. A *driver* does the I/O for a server's logic.
 
 use crate::InjectedBug;
+use chatroom_chat_world::chat::{self, ChatServers, Explored, broken_servers, server};
+use chatroom_classic_worlds::chain::{self, ChainServers};
+use chatroom_classic_worlds::commit;
+use chatroom_classic_worlds::kv::Store;
+use chatroom_classic_worlds::kv::small_disks::WithSmallDisks;
+use chatroom_classic_worlds::paxos::{self, ChatRoom, OrderedChat, Servers, Service};
 use chatroom_host::commit_by::CommitBy;
 #[cfg(unix)]
 use chatroom_process::Driven;
@@ -13,12 +19,6 @@ use chatroom_sim::subject::AnySubject;
 use chatroom_sim::subject::erased;
 use chatroom_sim_entities::EntityServers;
 use chatroom_worlds::agents::{self, AgentServers, WithBackups};
-use chatroom_worlds::chain::{self, ChainServers};
-use chatroom_worlds::chat::{self, ChatServers, Explored, broken_servers, server};
-use chatroom_worlds::commit;
-use chatroom_worlds::kv::Store;
-use chatroom_worlds::kv::small_disks::WithSmallDisks;
-use chatroom_worlds::paxos::{self, ChatRoom, OrderedChat, Servers, Service};
 use clap::ValueEnum;
 use clap::builder::PossibleValue;
 use std::sync::LazyLock;

@@ -1,8 +1,5 @@
 //! Runs applications of durable entities under simulated faults.
 //!
-//! **This crate is internal.** What it gains from version 0.1.5 on is not offered to users, and may
-//! change in any release. What earlier releases have offered stays.
-//!
 //! An *entity* is a small replicated state with a type and a key. Servers queue its calls, and hand
 //! each as a *task* to a *supervisor*, which has the application's handler run and returns its
 //! effects. Here the servers' real code runs on `chatroom-sim`, with simulated supervisors and
@@ -54,7 +51,6 @@ mod waits;
 
 pub use servers::EntityServers;
 #[cfg(unix)]
-#[doc(hidden)]
 pub use user::PrivateFiles;
 #[cfg(unix)]
 pub use user::{

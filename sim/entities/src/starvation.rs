@@ -1,8 +1,8 @@
 //! Checks that no query starves. This follows a run, whose faults have then ended.
 //!
 //! A client asks a slow query, and on the same connection one that always wants a retry. It does
-//! what the protocol allows and the clients of version 0.1.1 do: after `unavailable`, it takes all
-//! its requests to the next server. The slow query must get its result all the same.
+//! what the protocol allows: after `unavailable`, it takes all its requests to the next server.
+//! The slow query must get its result all the same.
 
 use crate::clients::BACKOFF;
 use crate::message::{Address, Task, fields};

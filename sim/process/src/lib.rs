@@ -18,7 +18,7 @@
 //! use chatroom_process::Driven;
 //! use chatroom_sim::generate::Profile;
 //! use chatroom_sim::subject::run_seed;
-//! use chatroom_worlds::chat::{ChatServers, server};
+//! use chatroom_chat_world::chat::{ChatServers, server};
 //!
 //! let judged = run_seed(&Driven::new(ChatServers::new(server)), 7, Profile::Crash);
 //! assert_eq!(judged.verdict.violation, None);

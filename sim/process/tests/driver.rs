@@ -1,13 +1,13 @@
 //! Tests the production driver on the simulator: the protocols hold on it, and bugs injected into
 //! it are found.
 
+use chatroom_chat_world::chat::{ChatServers, server};
+use chatroom_classic_worlds::commit;
+use chatroom_classic_worlds::paxos::{ChatRoom, Servers};
 use chatroom_process::Driven;
 use chatroom_sim::generate::Profile;
 use chatroom_sim::observer::Violation;
 use chatroom_sim::subject::{Subject, judge, run_seed};
-use chatroom_worlds::chat::{ChatServers, server};
-use chatroom_worlds::commit;
-use chatroom_worlds::paxos::{ChatRoom, Servers};
 use std::ops::Range;
 
 /// Returns the first failing seed, with its violation.

@@ -3,12 +3,12 @@
 //! servers, and `diagram large FILE` at least 100,000 events. FILE ends in `.html` or `.svg`.
 
 use chatroom_chat::{ChatEvent, NodeEvent};
+use chatroom_chat_world::chat::{Grid, Setup, delivery, server};
 use chatroom_sim::engine::run;
 use chatroom_sim::observer::{Context, Event, Observer, Violation};
 use chatroom_sim::plan::Plan;
 use chatroom_sim::trace::Recorder;
 use chatroom_sim::view::{self, Page};
-use chatroom_worlds::chat::{Grid, Setup, delivery, server};
 use std::fmt::Write;
 use std::process::ExitCode;
 
@@ -95,7 +95,7 @@ struct Planted {
     deliveries: Vec<u64>,
 }
 
-impl<M: chatroom_worlds::chat::Chat> Observer<M> for Planted {
+impl<M: chatroom_chat_world::chat::Chat> Observer<M> for Planted {
     fn observe(
         &mut self,
         context: &Context<'_, M>,

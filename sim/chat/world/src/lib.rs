@@ -1,14 +1,28 @@
-//! The chat's part of `chatroom-classic-worlds`, which builds without the other protocols. A
-//! feature of that crate could not do this without taking modules away from some of its users.
+//! Simulation tests of the chat for [`chatroom_sim`]. They build without the other protocols, whose
+//! tests share the modules [`advice`] and [`explored`].
+//!
+//! This example runs the chat with the crashes that seed 7 generates:
+//!
+//! ```
+//! use chatroom_sim::engine::run;
+//! use chatroom_sim::generate::Profile;
+//! use chatroom_sim::trace::Recorder;
+//! use chatroom_chat_world::chat::{Grid, Setup, generate, server};
+//!
+//! let plan = generate(7, Profile::Crash).plan;
+//! let grid = Grid::new(Setup::of(&plan)?, server);
+//! let outcome = run(&grid, &plan, Recorder::default());
+//! assert!(outcome.violation.is_none());
+//! assert_eq!(outcome.hash, run(&grid, &plan, Recorder::default()).hash);
+//! # Ok::<(), chatroom_sim::plan::PlanError>(())
+//! ```
 #![allow(
     clippy::wildcard_enum_match_arm,
     reason = "an observer needs few of the events"
 )]
+#![forbid(unsafe_code)]
+#![deny(missing_docs)]
 
-#[path = "../../../classic/src/advice.rs"]
 pub mod advice;
-#[path = "../../../classic/src/chat/mod.rs"]
 pub mod chat;
-#[expect(dead_code, reason = "the other protocols use the rest")]
-#[path = "../../../classic/src/explored.rs"]
-mod explored;
+pub mod explored;

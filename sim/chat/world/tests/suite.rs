@@ -1,4 +1,5 @@
-//! The chat's simulation tests. Those of its checker are in `chatroom-classic-worlds`.
+//! The chat's simulation tests. The slower ones, which show that its checker finds injected
+//! bugs, are in `chatroom-classic-worlds`.
 
 mod chat;
 mod properties;

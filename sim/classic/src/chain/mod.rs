@@ -6,8 +6,8 @@ mod generate;
 pub use chatroom_chain::Defect;
 pub use checker::{ACKNOWLEDGED, Judge, LINEARIZABLE, ONE_CHAIN, PROGRESS, PROPAGATION};
 
-use crate::advice::refused;
 use chatroom_chain::{Broken, Chain, Options};
+use chatroom_chat_world::advice::refused;
 use chatroom_core::{Config, Node};
 use chatroom_sim::engine::{Spawn, World};
 use chatroom_sim::generate::{Draft, Profile};

@@ -2,7 +2,7 @@
 //! crash, the only fault that the protocol is designed for.
 
 use super::checker::{AGREEMENT, DURABILITY, Replica, TERMINATION, VALIDITY};
-use crate::explored::{server, violated};
+use chatroom_chat_world::explored::{server, violated};
 use chatroom_commit::{Broken, Commit, CommitEvent, Config, Decision, Defect, Op, Options, Txn};
 use chatroom_core::{LINKS, MASTERS, Node, NodeEvent};
 use chatroom_machine::{Instant, ListenerId};

@@ -26,9 +26,9 @@ pub use checker::{
 };
 pub use explored::Explored;
 
-use crate::advice::{refused, unknown_values};
 use crate::monitor::CommitDecoder;
 use crate::slow;
+use chatroom_chat_world::advice::{refused, unknown_values};
 use chatroom_commit::{Broken, Commit, Options, PaxosCommit};
 use chatroom_core::{Node, Times};
 use chatroom_sim::engine::{Spawn, World};

@@ -49,7 +49,7 @@ pub struct Call {
 }
 
 impl Call {
-    #[doc(hidden)]
+    /// Creates a call that was made at the time `called`, and has no reply yet.
     #[must_use]
     pub const fn unanswered(operation: Operation, called: u64) -> Self {
         Self {

@@ -21,7 +21,6 @@ mod losses;
 mod pipelines;
 mod replies;
 mod scope;
-#[doc(hidden)]
 pub mod small_disks;
 
 pub use changes::WATCH;
@@ -31,7 +30,6 @@ pub use generate::generate;
 pub(crate) use generate::generate_with_greeting;
 pub use ids::UNIQUE;
 pub use leases::{EXPIRY, LEASE};
-#[doc(hidden)]
 pub use linear::check_key;
 pub use linear::{Call, Operation, Verdict, check_linearizable, parse_operation};
 pub use replies::REPLY;

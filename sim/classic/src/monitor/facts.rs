@@ -9,13 +9,16 @@ use std::sync::Arc;
 /// Identifies one replicated log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct GroupId {
+    /// Distinguishes the groups of one protocol.
     pub id: u64,
     /// How often the group has deliberately restarted with an empty log.
     pub generation: u64,
 }
 
+/// One server's copy of a replicated log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Replica {
+    /// The log.
     pub group: GroupId,
     /// The id by which ballots and memberships refer to the replica.
     pub id: u32,
@@ -34,12 +37,16 @@ impl Replica {
     }
 }
 
+/// How a group begins, and what its quorums are.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// The group's name in reports, if the protocol has several groups.
     pub name: Option<String>,
+    /// Whether its replicas keep their records across restarts.
     pub is_durable: bool,
+    /// The number of the log's first slot.
     pub first_slot: u64,
+    /// The members until a decided value changes them.
     pub initial_members: Members,
     /// With chain replication, every chain that the group has had, head first. A quorum is then a
     /// whole chain instead of a majority.
@@ -59,9 +66,12 @@ impl Config {
     }
 }
 
+/// A leader's term. Ballots are ordered by round, and then by owner.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Ballot {
+    /// The number that a candidate raises.
     pub round: u64,
+    /// The id of the candidate.
     pub owner: u32,
     /// Whether the protocol writes the ballot as `ROUND.OWNER` instead of `ROUND`.
     pub shows_owner: bool,
@@ -87,10 +97,14 @@ impl fmt::Display for Ballot {
     }
 }
 
+/// What a slot of the log may hold.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Value {
+    /// Fills a gap in the log.
     Noop,
+    /// Changes the members.
     Members(Change),
+    /// A command, which the monitor does not interpret.
     Data(Arc<[u8]>),
     /// A transaction's id, and whether it commits. A leader may leave that to the participants.
     Transaction((u64, u64), Option<bool>),
@@ -133,11 +147,15 @@ impl fmt::Display for Value {
 /// A value for a slot in a ballot.
 #[derive(Clone, Debug)]
 pub struct Proposal {
+    /// The proposer's ballot.
     pub ballot: Ballot,
+    /// The position in the log.
     pub slot: u64,
+    /// The proposed value.
     pub value: Value,
 }
 
+/// What a replica tells another, in the terms of Paxos.
 #[derive(Clone, Debug)]
 pub enum Message {
     /// The id of the sender's disk, to which a membership may tie its vote.
@@ -158,8 +176,10 @@ pub enum Message {
     Chosen(u64, Value),
 }
 
+/// What a replica stores, in the terms of Paxos.
 #[derive(Clone, Debug)]
 pub enum Record {
+    /// A promise to ignore lower ballots.
     Promise(Ballot),
     /// A vote, which also promises its ballot.
     Vote(Proposal),

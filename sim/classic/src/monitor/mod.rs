@@ -90,6 +90,7 @@ pub struct Monitor<D> {
 }
 
 impl<D: Decoder> Monitor<D> {
+    /// Creates a monitor that reads the protocol's messages and records with `decoder`.
     pub const fn new(decoder: D) -> Self {
         Self {
             decoder,

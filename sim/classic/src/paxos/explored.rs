@@ -2,7 +2,7 @@
 //! learn one log of them.
 
 use super::checker::{AGREEMENT, ALIKE, PROGRESS, VALIDITY};
-use crate::explored::{server, violated};
+use chatroom_chat_world::explored::{server, violated};
 use chatroom_core::{LINKS, MASTERS, Node, NodeEvent};
 use chatroom_machine::{Instant, ListenerId};
 use chatroom_paxos::{Broken, ChatRoom, Defect, Options, Paxos, PaxosEvent, Value};

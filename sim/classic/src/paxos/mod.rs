@@ -30,7 +30,6 @@ pub use chatroom_paxos::{ChatRoom, Defect, OrderedChat};
 pub(crate) use servers::decoder;
 
 pub(crate) use availability::{Availability, Doubt};
-#[doc(hidden)]
 pub use generate::{LAST, draw_durability};
 pub(crate) use generate::{
     change_members, draw_snapshot_size, replace_member, tolerated_disk_losses,

@@ -1,9 +1,9 @@
 //! The system under test for any service on the replicated log.
 
 use super::generate::{MEMORY, SNAPSHOT_NOTE};
-use crate::advice::{DURABILITY, refused, unknown_values};
 use crate::monitor::LogDecoder;
 use crate::slow;
+use chatroom_chat_world::advice::{DURABILITY, refused, unknown_values};
 use chatroom_paxos::{
     Broken, ChatRoom, Defect, InitialQuorum, Node, Options, Paxos, StateMachine, Times, Value,
 };

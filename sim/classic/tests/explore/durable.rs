@@ -2,7 +2,7 @@
 //! these records: they let the explorer show when a record is durable.
 
 use chatroom_chat::{ChatServer, Config, Counters, Gauges, NodeEvent};
-use chatroom_classic_worlds::chat::{Chat, server};
+use chatroom_chat_world::chat::{Chat, server};
 use chatroom_machine::{
     Action, ApiMisuse, Conn, Instant, Machine, Volume, VolumeId, VolumeKind, forward,
 };

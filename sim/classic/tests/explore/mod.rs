@@ -6,7 +6,7 @@ mod durable;
 use crate::altered::{Altered, Fault};
 use crate::committed::compare;
 use chatroom_chat::Config;
-use chatroom_classic_worlds::chat::{Chat, Explored, delivery, judge, server};
+use chatroom_chat_world::chat::{Chat, Explored, delivery, judge, server};
 use chatroom_sim::explore::{
     Bounds, Found, Limit, Path, Reduction, Report, Start, Step, UNSUPPORTED, Walked, Wire, explore,
     independent_steps_commute, walk as walk_model,

@@ -3,8 +3,8 @@
 
 use crate::altered::Fault as Alteration;
 use chatroom_chat::Config;
-use chatroom_classic_worlds::chat::broken::Defect;
-use chatroom_classic_worlds::chat::judge::{
+use chatroom_chat_world::chat::broken::Defect;
+use chatroom_chat_world::chat::judge::{
     ACCURACY, BOUNDS, COMPLETENESS, EMPTY_START, FIFO, INCARNATION_ORDER, NO_CREATION,
     NO_DUPLICATION, OWN, PREFIX, REPLIES, VALIDITY,
 };

@@ -1,8 +1,8 @@
 //! Reports of failures, tested with injected bugs.
 
 use crate::altered::{Altered, Fault};
-use chatroom_classic_worlds::chat::broken::{Broken as Teaching, Defect};
-use chatroom_classic_worlds::chat::{Chat, ChatServers, judge, server};
+use chatroom_chat_world::chat::broken::{Broken as Teaching, Defect};
+use chatroom_chat_world::chat::{Chat, ChatServers, judge, server};
 use chatroom_sim::failure::Failure;
 use chatroom_sim::generate::Profile;
 use chatroom_sim::plan::{Plan, PlanError};

@@ -6,10 +6,10 @@
 use super::PROGRESS;
 use super::clients::{Exchange, Request};
 use super::faults::Faults;
-use crate::paxos::PROGRESS_BOUND;
 use chatroom_agents::reasons::Unanswered;
 use chatroom_agents::{AgentsEvent, Dependency, Pending};
 use chatroom_classic_worlds::causes::SLOW_CHANGE;
+use chatroom_classic_worlds::paxos::PROGRESS_BOUND;
 use chatroom_classic_worlds::slow;
 use chatroom_core::ErrorCode;
 use chatroom_machine::{Duration, Instant};

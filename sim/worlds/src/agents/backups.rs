@@ -98,7 +98,6 @@ impl Subject for Backups {
 
 /// Adds the scenario `backup` to the other plans for agents. It has a checker of its own, because
 /// its clients send binary frames, and its history spans several grids.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct WithBackups<S> {
     others: S,

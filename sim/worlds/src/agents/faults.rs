@@ -2,9 +2,9 @@
 //! concerns, so these checks need more than the deadline of [`Recovery`].
 
 use super::scenario::initial_servers;
-use crate::paxos::{PROGRESS_BOUND, RECOVERY};
 use chatroom_agents::Dependency;
 use chatroom_classic_worlds::causes::{RECENT_FAULT, STATE_LOST};
+use chatroom_classic_worlds::paxos::{PROGRESS_BOUND, RECOVERY};
 use chatroom_classic_worlds::slow;
 use chatroom_machine::{Duration, Instant};
 use chatroom_sim::observer::{DiskEvent, Event};

@@ -19,9 +19,9 @@
 //!   agent's handler. Bit 0 is the server's first run, and bit 1 the run after its first restart.
 
 use super::{CHAINS, CHANGES, READS, SHOP, VARIANT};
-use crate::paxos::{LAST, draw_durability};
 use chatroom_agents::{Composition, examples::fill};
-use chatroom_classic_worlds::advice::{DURABILITY, unknown_values};
+use chatroom_chat_world::advice::{DURABILITY, unknown_values};
+use chatroom_classic_worlds::paxos::{LAST, draw_durability};
 use chatroom_classic_worlds::slow;
 use chatroom_core::MASTERS;
 use chatroom_machine::ListenerId;

@@ -70,7 +70,7 @@ pub use checker::{Judge, PROGRESS};
 use chatroom_agents::flaws::{Flawed, Options};
 use chatroom_agents::reasons::replay_refused;
 use chatroom_agents::{AgentType, Agents, AgentsEvent, Composition, Reference};
-use chatroom_classic_worlds::advice::refused;
+use chatroom_chat_world::advice::refused;
 use chatroom_classic_worlds::slow;
 use chatroom_core::{Config, Limits, Node, Protocol, Times};
 use chatroom_sim::engine::{Spawn, World};
@@ -159,7 +159,6 @@ impl Default for AgentServers {
 impl AgentServers {
     /// Creates the default servers with an injected bug: `buggy_type` replaces the type of its
     /// name, in the [`Reference`] too, so only an independent checker can notice.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_injected_bug(buggy_type: AgentType) -> Self {
         Self {

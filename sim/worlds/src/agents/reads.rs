@@ -7,7 +7,7 @@
 
 use super::availability::TRUE_ERRORS;
 use super::clients::{Exchange, Request};
-use crate::kv::{Call, LINEARIZABLE, check_key, parse_operation};
+use chatroom_classic_worlds::kv::{Call, LINEARIZABLE, check_key, parse_operation};
 use chatroom_core::ErrorCode;
 use chatroom_machine::{Duration, Instant};
 use chatroom_sim::observer::Violation;

@@ -6,7 +6,8 @@ use chatroom_sim::observer::Violation;
 
 /// Returns the timeouts of explored servers. Only the backoff before a dial ever expires: with
 /// heartbeats and their timeouts the search would not terminate.
-pub(crate) fn without_timeouts() -> Times {
+#[must_use]
+pub fn without_timeouts() -> Times {
     let never = Duration::from_millis(3_600_000);
     let at_once = Duration::from_micros(1);
     Times {
@@ -21,7 +22,11 @@ pub(crate) fn without_timeouts() -> Times {
 
 /// Creates a server for the explorer, with the timeouts of [`without_timeouts`], all events
 /// enabled, and no rollback detection.
-pub(crate) fn server<P: Protocol>(mut config: Config<P::Options>) -> Node<P> {
+///
+/// # Panics
+/// If the configuration is out of bounds.
+#[must_use]
+pub fn server<P: Protocol>(mut config: Config<P::Options>) -> Node<P> {
     config.observe = true;
     config.times = without_timeouts();
     match Node::new(config) {
@@ -31,7 +36,10 @@ pub(crate) fn server<P: Protocol>(mut config: Config<P::Options>) -> Node<P> {
 }
 
 /// Returns a violation of `property`.
-pub(crate) fn violated<T>(property: &'static str, text: impl Into<String>) -> Result<T, Violation> {
+///
+/// # Errors
+/// Always.
+pub fn violated<T>(property: &'static str, text: impl Into<String>) -> Result<T, Violation> {
     Err(Violation {
         property,
         text: text.into(),
