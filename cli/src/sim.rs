@@ -43,7 +43,7 @@ pub struct Run {
     profile: Profile,
     /// Save the run's plan (its schedule of requests and faults) in FILE, to be edited, replayed or
     /// traced.
-    #[arg(long = "save", visible_alias = "output", value_name = "FILE")]
+    #[arg(long, value_name = "FILE")]
     output: Option<PathBuf>,
     #[command(flatten)]
     failures: Failures,
@@ -52,17 +52,17 @@ pub struct Run {
 /// Run a saved plan: a schedule of requests and faults.
 #[derive(Debug, Args)]
 pub struct Replay {
-    /// The plan file, as written by `run --save` or by a failing run.
+    /// The plan file, as written by `run --output` or by a failing run.
     pub plan: PathBuf,
 }
 
 /// Reduce a failing plan to a smaller one that violates the same property.
 #[derive(Debug, Args)]
 pub struct Shrink {
-    /// The plan file, as written by `run --save` or by a failing run.
+    /// The plan file, as written by `run --output` or by a failing run.
     pub plan: PathBuf,
     /// Write the smaller plan to FILE instead of overwriting PLAN.
-    #[arg(long = "into", visible_alias = "output", value_name = "FILE")]
+    #[arg(long, value_name = "FILE")]
     output: Option<PathBuf>,
     /// Try smaller plans for this long. By default the limit is an amount of simulated work, so the
     /// result does not depend on the computer.
@@ -73,7 +73,7 @@ pub struct Shrink {
 /// Run a saved plan and print every event.
 #[derive(Debug, Args)]
 pub struct Trace {
-    /// The plan file, as written by `run --save` or by a failing run.
+    /// The plan file, as written by `run --output` or by a failing run.
     pub plan: PathBuf,
     /// The output format.
     #[arg(long, value_enum, default_value = "text")]

@@ -628,7 +628,7 @@ class ExternalGrid(unittest.TestCase):
     def test_a_simulated_run_is_shown(self):
         plan, trace = self.folder / "run.plan", self.folder / "run.json"
         for protocol, seed, log in [("chat", "3", "m1"), ("paxos", "4", r"^w\d+$"), ("commit", "3", "add"), ("kv", "3", r"^put \S+ \S+$")]:
-            subprocess.run([BINARY, "sim", "run", "--seed", seed, "--profile", "crash", "--protocol", protocol, "--save", plan],
+            subprocess.run([BINARY, "sim", "run", "--seed", seed, "--profile", "crash", "--protocol", protocol, "--output", plan],
                            check=True, stdout=subprocess.DEVNULL, cwd=self.folder)
             with trace.open("w") as file:
                 subprocess.run([BINARY, "sim", "trace", "--protocol", protocol, "--format", "json", plan], check=True, stdout=file)

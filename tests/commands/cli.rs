@@ -436,7 +436,7 @@ fn explorer_paths_can_be_replayed_and_drawn() {
 #[test]
 fn a_lab_script_can_be_drawn_and_saved() {
     let saved = concat!(env!("CARGO_TARGET_TMPDIR"), "/emoji.plan");
-    let script = format!("sim script tests/emoji.input --save {saved} --format");
+    let script = format!("sim script tests/emoji.input --output {saved} --format");
     for format in ["html", "svg"] {
         let drawn = run(&format!("{script} {format}"));
         assert_eq!(drawn.status.code(), Some(0), "{}", text(&drawn.stderr));

@@ -81,9 +81,9 @@ fn a_script_is_drawn_saved_and_replayed() {
     let plan = folder.join("message.plan");
     let plan = plan.to_str().expect("a path in UTF-8");
     let script = "tests/message.input";
-    let drawn = sim(&["script", script, "--format", "svg", "--save", plan]);
+    let drawn = sim(&["script", script, "--format", "svg", "--output", plan]);
     assert!(drawn.status.success() && said(&drawn).starts_with("<svg "));
-    let saved = sim(&["script", script, "--save", plan]);
+    let saved = sim(&["script", script, "--output", plan]);
     assert_eq!(said(&saved), include_str!("../message.output"));
     assert!(sim(&["replay", plan]).status.success());
     let text = fs::read_to_string(plan).expect("it was saved");
@@ -91,7 +91,7 @@ fn a_script_is_drawn_saved_and_replayed() {
     let warned = sim(&["replay", plan]);
     let warning = String::from_utf8_lossy(&warned.stderr).into_owned();
     assert!(warning.contains("has no newline at its end"), "{warning}");
-    let many = sim(&["script", script, script, "--save", plan]);
+    let many = sim(&["script", script, script, "--output", plan]);
     assert_eq!(many.status.code(), Some(1));
     let seeds = sim(&["script", script, "--seeds", "0..2", "--format", "html"]);
     assert_eq!(seeds.status.code(), Some(1));

@@ -53,7 +53,7 @@ pub(super) struct Script {
     #[arg(long)]
     print: bool,
     /// Save the run of one script with one seed as a plan, instead of comparing its output.
-    #[arg(long = "save", visible_alias = "output", value_name = "FILE")]
+    #[arg(long, value_name = "FILE")]
     output: Option<PathBuf>,
     /// Print the events of one script with one seed in this format, instead of comparing its
     /// output.
