@@ -42,14 +42,14 @@ rule:
   kind: identifier
   regex: ^it$
 ---
-id: format-has-capabilities
+id: log-rules-have-names
 language: rust
 severity: error
-message: Name this capability in protocols/agents/src/format.rs, instead of comparing versions.
+message: Name this rule in protocols/agents/src/log_rules.rs, instead of comparing versions.
 rule:
   kind: binary_expression
   has:
-    regex: ^(\w+::)*Format::V\d+( as \w+)?$
+    regex: ^(\w+::)*LogRules::V\d+( as \w+)?$
 ---
 id: injected-bugs-compile-away
 language: rust

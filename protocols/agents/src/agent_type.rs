@@ -76,7 +76,7 @@ pub struct AgentType {
     /// See [`Agent::ATTRIBUTES`].
     pub attributes: &'static [&'static str],
     /// Whether this crate provides the type. Built-in types are deterministic and change their
-    /// behaviour only with the format, so their outputs need no checksums.
+    /// behaviour only with the log's rules, so their outputs need no checksums.
     pub(crate) is_built_in: bool,
     pub(crate) counts_ids_from_zero: bool,
     pub(crate) guard: Option<Guard>,
@@ -230,7 +230,7 @@ impl AgentType {
         let (is_request, is_reply) = match &turn.sender.0 {
             Origin::Client { .. } => (true, false),
             // Only a message by a route names a port for its reply.
-            Origin::Agent(_, port) if turn.format.reports_errors_to_agents() => {
+            Origin::Agent(_, port) if turn.rules.reports_errors_to_agents() => {
                 (!port.is_empty(), port.is_empty())
             }
             Origin::Agent(..) | Origin::Timer => (false, false),

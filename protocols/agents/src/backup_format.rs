@@ -8,8 +8,8 @@
 
 use crate::agent::BucketAddress;
 use crate::codec::{Read, Write};
-use crate::format::Format;
 use crate::keys::{BUCKETS, mix};
+use crate::log_rules::LogRules;
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
@@ -22,12 +22,13 @@ pub(crate) const MAX_PART: usize = 512 << 10;
 /// How long an agent that a backup lacks waits at most for another backup, unless it is written to.
 pub(crate) const VACANCY: Duration = Duration::from_millis(15 * 60_000);
 
-/// Returns what follows the name of a type that [needs](SavedAgent::needs) `format`. Earlier
-/// servers then refuse the backup for its type, while earlier clients can still take and pass it
-/// on, unlike with a further field.
-fn suffix(format: Format) -> String {
-    format!(" of version {}", format.release())
-}
+/// What follows the name of a type that [needs](SavedAgent::needs) these rules. A server that lacks
+/// the rules refuses the backup for its type, while any client can still take it and pass it on.
+const SUFFIXES: [(LogRules, &str); 3] = [
+    (LogRules::V3, " of version 0.1.1"),
+    (LogRules::V4, " of version 0.1.2"),
+    (LogRules::V5, " of version 0.1.3"),
+];
 
 /// Lists what a backup contains.
 #[derive(Clone, Debug, Default)]
@@ -58,9 +59,9 @@ pub struct SavedAgent {
     pub(crate) id: u64,
     /// The name of its agent type.
     pub kind: String,
-    /// For entities from a grid with [`Format::V3`] or later, that format, since earlier releases
-    /// can't read their records. A restore gives their events new numbers.
-    pub(crate) needs: Option<Format>,
+    /// For entities, the rules under which their records were written, from [`LogRules::V3`] on. A
+    /// restore then gives their events new numbers.
+    pub(crate) needs: Option<LogRules>,
     pub(crate) is_sharded: bool,
     /// The saved buckets, each with the number of bytes that it counts against a store's quota.
     pub(crate) buckets: BTreeMap<u16, u64>,
@@ -89,7 +90,10 @@ impl Manifest {
         out.list(&self.agents, |out, agent| {
             out.bytes(agent.name.as_bytes());
             out.number(agent.id);
-            let suffix = agent.needs.map(suffix).unwrap_or_default();
+            let suffix = SUFFIXES
+                .into_iter()
+                .find(|(rules, _)| agent.needs == Some(*rules))
+                .map_or("", |(_, suffix)| suffix);
             out.bytes(format!("{}{suffix}", agent.kind).as_bytes());
             out.extend([agent.is_sharded, agent.has_data].map(u8::from));
             out.list(&agent.buckets, |out, (bucket, used)| {
@@ -111,9 +115,9 @@ impl Manifest {
             let name = from.text()?.into();
             let id = from.number()?;
             let kind = from.text()?;
-            let (kind, needs) = [Format::V3, Format::V4, Format::V5]
+            let (kind, needs) = SUFFIXES
                 .into_iter()
-                .find_map(|format| Some((kind.strip_suffix(&suffix(format))?, Some(format))))
+                .find_map(|(rules, suffix)| Some((kind.strip_suffix(suffix)?, Some(rules))))
                 .unwrap_or((kind, None));
             Some(SavedAgent {
                 name,

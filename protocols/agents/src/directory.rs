@@ -1,11 +1,11 @@
 //! Lookup indexes over one version of the table of agents.
 //!
-//! The format determines how a store's keys are hashed.
+//! A log's rules determine how a store's keys are hashed.
 
 use crate::agent::{BucketAddress, Key};
 use crate::agent_type::AgentType;
-use crate::format::Format;
 use crate::keys::{GroupId, bucket_of};
+use crate::log_rules::LogRules;
 use crate::settings::{Settings, Target};
 use crate::table::{Group, Register, TABLE, Table, TableEntry};
 use crate::types::{Respelled, Store, unframe};
@@ -40,7 +40,7 @@ impl Agent {
     }
 
     /// For a sharded store, returns the old and the new bucket of a message whose key hashes
-    /// differently in formats 0 and 1.
+    /// differently under versions 0 and 1 of the rules.
     pub(crate) fn respelled(&self, message: &[u8]) -> Option<Respelled> {
         self.is_sharded_store().then(|| Respelled::of(message))?
     }
@@ -224,12 +224,12 @@ impl Directory {
         self.register.map(|agent| self.agents[agent].first)
     }
 
-    /// Returns the bucket of `agent` that handles `message` in the latest format. Returns `None` if
+    /// Returns the bucket of `agent` that handles `message` by the latest rules. Returns `None` if
     /// the agent is sharded and the message has no single key, or `key` panics.
     pub(crate) fn address(&self, agent: usize, message: &[u8]) -> Option<BucketAddress> {
         let agent = &self.agents[agent];
         let bucket = if agent.is_sharded {
-            bucket(&agent.kind, &agent.name, Format::LATEST, message)?
+            bucket(&agent.kind, &agent.name, LogRules::LATEST, message)?
         } else {
             0
         };
@@ -239,17 +239,17 @@ impl Directory {
         })
     }
 
-    /// Returns the bucket of a route's `target` that handles `message` in the latest format.
+    /// Returns the bucket of a route's `target` that handles `message` by the latest rules.
     #[cfg(any(feature = "_simulation", not(feature = "_server-only")))]
     pub(crate) fn target(&self, target: &Target, message: &[u8]) -> Option<BucketAddress> {
-        self.target_in(Format::LATEST, target, message)
+        self.target_in(LogRules::LATEST, target, message)
     }
 
-    /// Returns the bucket of a route's `target` that handles `message`, hashing its key as `format`
-    /// prescribes. A sender passes its own log's format, so that a replay routes the same way.
+    /// Returns the bucket of a route's `target` that handles `message`, hashing its key as `rules`
+    /// prescribe. A sender passes its own log's rules, so that a replay routes the same way.
     pub(crate) fn target_in(
         &self,
-        format: Format,
+        rules: LogRules,
         target: &Target,
         message: &[u8],
     ) -> Option<BucketAddress> {
@@ -261,7 +261,7 @@ impl Directory {
             bucket(
                 kind,
                 agent.map_or(kind.name, |agent| &agent.name),
-                format,
+                rules,
                 message,
             )?
         } else {
@@ -274,11 +274,11 @@ impl Directory {
     }
 }
 
-fn bucket(kind: &AgentType, name: &str, format: Format, message: &[u8]) -> Option<u16> {
-    if format.has_extended_store() && kind.is_store() {
+fn bucket(kind: &AgentType, name: &str, rules: LogRules, message: &[u8]) -> Option<u16> {
+    if rules.has_extended_store() && kind.is_store() {
         return Store::bucket(message);
     }
-    if format.has_canonical_keys()
+    if rules.has_canonical_keys()
         && kind.is_store()
         && let Some(buckets) = Respelled::of(message)
     {

@@ -10,7 +10,7 @@
 //!
 //! States, arguments and results are opaque text, except to [`indexes`], and [`chatroom_entity_protocol`] parses the messages
 //! that carry them. Servers validate a request before they log it. Logs are replayed, so a change to
-//! what a message does here needs a new [`Format`](crate::format::Format).
+//! what a message does here needs a new version of the [`LogRules`].
 
 mod background_tasks;
 mod batches;
@@ -70,7 +70,7 @@ pub(crate) use timers::MAX_DUE;
 use crate::agent::{Agent, Key, Origin, Turn};
 use crate::agent_type::AgentType;
 use crate::codec::{Read, Write};
-use crate::format::Format;
+use crate::log_rules::LogRules;
 use crate::types::Store;
 use alloc::vec::Vec;
 use chatroom_entity_protocol::admin::AdminCommand;
@@ -98,11 +98,11 @@ pub const fn entity_type() -> AgentType {
     AgentType::of::<Entities>("entity").built_in()
 }
 
-impl From<Format> for Syntax {
-    fn from(format: Format) -> Self {
-        match format {
-            Format::V0 | Format::V1 | Format::V2 => Self::V2,
-            Format::V3 | Format::V4 | Format::V5 => Self::V3,
+impl From<LogRules> for Syntax {
+    fn from(rules: LogRules) -> Self {
+        match rules {
+            LogRules::V0 | LogRules::V1 | LogRules::V2 => Self::V2,
+            LogRules::V3 | LogRules::V4 | LogRules::V5 => Self::V3,
         }
     }
 }
@@ -136,7 +136,7 @@ impl Entities {
     fn receive(&mut self, turn: &mut Turn<'_>, message: &[u8]) -> Result<(), Failure> {
         match &turn.sender.0 {
             Origin::Client { .. } => {
-                if turn.format.has_admin_commands()
+                if turn.rules.has_admin_commands()
                     && let Some(command) = AdminCommand::parse(message)
                 {
                     match command {
@@ -152,14 +152,14 @@ impl Entities {
                     }
                     return Ok(());
                 }
-                let command = Command::parse(message, turn.format.into())?;
+                let command = Command::parse(message, turn.rules.into())?;
                 self.handle_command(turn, command, message)?;
             }
             Origin::Agent(_, reply_port) if reply_port.is_empty() => {
                 self.receive_reply(turn, message);
             }
             Origin::Agent(..) => match JobRequest::parse(message) {
-                Some(request) if turn.format.has_background_tasks() => {
+                Some(request) if turn.rules.has_background_tasks() => {
                     self.receive_background_task_request(turn, request?);
                 }
                 Some(_) | None => self.receive_call(turn, AgentCall::parse(message)?),
@@ -202,7 +202,7 @@ impl Entities {
                 self.add_index(
                     turn,
                     index,
-                    description.filter(|_| turn.format.has_index_descriptions()),
+                    description.filter(|_| turn.rules.has_index_descriptions()),
                 );
             }
             Command::Unindex { field } => self.drop_index(turn, field),
@@ -239,7 +239,7 @@ impl Entities {
             Operation::Hold(hold) => self.hold(turn, key, hold),
             Operation::Emit(lease, progress) => self.emit(turn, key, lease, progress)?,
             Operation::End(_, Ending::Result(Outcome::Error(code @ Code::Invalid, _)))
-                if !turn.format.has_invalid_task_results() =>
+                if !turn.rules.has_invalid_task_results() =>
             {
                 return Err(Ending::unknown(code.name()));
             }

@@ -71,8 +71,7 @@ use chatroom_entity_protocol::job::JOB_TYPE_PREFIX;
 use chatroom_entity_protocol::read::{Data, Read};
 use chatroom_entity_protocol::reply::{OK, encode_types};
 use chatroom_entity_protocol::{
-    Access, Cancel, Code, Failure, Inbound, Operation, RawRequest, Report, Request, Syntax, TaskId,
-    Verb,
+    Access, Cancel, Code, Failure, Inbound, RawRequest, Report, Request, Syntax, TaskId, Verb,
 };
 use chatroom_machine::{Conn, Duration, Instant, Role};
 use connections::{Connections, send};
@@ -95,7 +94,6 @@ use supervisors::{Run, Supervisors, Work};
 const SWEEP: Duration = Duration::from_millis(1_000);
 /// The size in bytes at which the answer to a handler's read takes no more items or events.
 const READ_PAGE: usize = 128 << 10;
-const TOO_OLD: &str = "the grid is starting, or not all of its servers have version 0.1.1 or later";
 
 #[derive(Debug, Default)]
 pub(crate) struct EntityHost {
@@ -221,7 +219,7 @@ impl EntityHost {
         }
         let agent = || agent.expect("the request names a type");
         let connections = &mut self.connections;
-        match raw.parse(server.format().into())? {
+        match raw.parse(Syntax::V3)? {
             Request::Entity { key, operation, .. } => {
                 let request = EntityRequest {
                     agent: agent(),
@@ -243,11 +241,7 @@ impl EntityHost {
             Request::Find { entity_type, find } => {
                 let declared = self.declarations.indexes(entity_type);
                 let fields = declared.map(|all| all.into_keys().map(String::from).collect());
-                let deployed = if server.format().has_index_descriptions() {
-                    self.declarations.version(entity_type)
-                } else {
-                    1
-                };
+                let deployed = self.declarations.version(entity_type);
                 let finding = Finding::new(&find, fields, deployed)?;
                 self.listings.find(cx, server, waiter, agent(), finding)?;
             }
@@ -308,14 +302,7 @@ impl EntityHost {
                 let types = outdated_types(server, &self.executors, &self.declarations);
                 self.connections.answer(cx, waiter, encode_types(types));
             }
-            IndexRequest::Indexes(_) if !server.format().has_indexes() || !server.runs_agents() => {
-                return Err(Failure::new(Code::Unavailable, TOO_OLD));
-            }
-            // Clients need not tell this from the answer of the older server itself.
-            IndexRequest::Indexes(_) if !server.format().has_index_descriptions() => {
-                let reason = "`indexes` needs version 0.1.2 or later on all servers";
-                return Err(Failure::new(Code::Invalid, reason));
-            }
+            IndexRequest::Indexes(_) if !server.runs_agents() => return Err(starting()),
             IndexRequest::Indexes(name) => match server.directory().find_entity(name) {
                 Some(agent) => self.listings.indexes(cx, server, waiter, agent)?,
                 None => return Ok(Some(unknown_type(server.directory(), waiter, name))),
@@ -636,7 +623,7 @@ impl EntityHost {
     }
 }
 
-/// Checks that the client may make a request, and that all servers support it.
+/// Checks that the client may make a request, and that this server can serve it.
 fn check_request(
     cx: &Cx<'_>,
     server: &impl Server,
@@ -644,16 +631,14 @@ fn check_request(
     request: RawRequest<'_>,
 ) -> Result<(), Failure> {
     check_role(cx, client, request.verb)?;
-    let syntax = server.format().into();
-    if request.verb.since() > syntax || syntax < Syntax::V3 && has_caller(request) {
-        return Err(Failure::new(Code::Unavailable, TOO_OLD));
-    }
-    if request.entity_type().is_some() && (!server.format().has_entities() || !server.runs_agents())
-    {
-        let reason = "the grid is starting, or not all of its servers support entities";
-        return Err(Failure::new(Code::Unavailable, reason));
+    if request.entity_type().is_some() && !server.runs_agents() {
+        return Err(starting());
     }
     Ok(())
+}
+
+fn starting() -> Failure {
+    Failure::new(Code::Unavailable, "the grid is starting")
 }
 
 fn check_role(cx: &Cx<'_>, client: Conn, verb: Verb) -> Result<(), Failure> {
@@ -666,14 +651,6 @@ fn check_role(cx: &Cx<'_>, client: Conn, verb: Verb) -> Result<(), Failure> {
         Some(reason) => Err(Failure::new(Code::Forbidden, reason)),
         None => Ok(()),
     }
-}
-
-/// Version 0.1.0 would ignore the caller, on which a handler may rely.
-fn has_caller(request: RawRequest<'_>) -> bool {
-    matches!(
-        request.parse(Syntax::V3),
-        Ok(Request::Entity { operation: Operation::Call(call), .. }) if !call.lineage.caller.is_empty()
-    )
 }
 
 fn entity_types(directory: &Directory) -> impl Iterator<Item = &str> {

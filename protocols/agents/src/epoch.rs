@@ -18,7 +18,7 @@ use chatroom_machine::Instant;
 /// The top byte that marks an epoch as encoding the first id to hand out. Untagged epochs are
 /// nanoseconds since 1970.
 const TAG: u64 = 0xfe << 56;
-/// Takes the place of [`TAG`] in a successor. Needs [`Format::V3`](crate::format::Format).
+/// Takes the place of [`TAG`] in a successor.
 const SUCCESSOR_TAG: u64 = 0xfd << 56;
 /// Limits the first id to 53 bits, so that ids stay exact for clients that parse numbers as
 /// doubles.

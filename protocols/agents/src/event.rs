@@ -136,8 +136,7 @@ pub enum AgentsEvent {
         /// The message.
         observed: Observed,
     },
-    /// This server ignores a peer whose release is too old to read the format of records and
-    /// messages that the cluster has adopted.
+    /// This server refuses a peer whose release is too old, and treats it as down.
     #[non_exhaustive]
     EarlierRelease {
         /// The peer.
@@ -272,7 +271,7 @@ impl fmt::Display for AgentsEvent {
             }
             Self::EarlierRelease { peer } => write!(
                 f,
-                "server {peer} is ignored: its release can't read the records of this grid, so upgrade it"
+                "server {peer} is refused: its release is too old to run beside this one. Stop all servers, and start them with this release"
             ),
             Self::Warning { agent, text } => write!(f, "agent {agent}: {text}"),
             Self::Stopped { agent, shard, reason } => {

@@ -14,7 +14,7 @@ use core::cmp::Ordering;
 
 /// The size in bytes of the positions at which a page takes no more keys.
 const MAX_BYTES: usize = 256 << 10;
-/// Precedes descriptions, where the flag of the page would be. Only format 4 has any.
+/// Precedes descriptions, where the flag of the page would be.
 const DESCRIBED: u8 = 2;
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -2,11 +2,13 @@
 
 use crate::codec::{Read, Write};
 use crate::envelope::Envelope;
-use crate::format::Format;
 use crate::keys::GroupId;
 use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_replica::budget::Allowance;
+
+/// The version of these messages. A peer with a lower one is refused.
+pub(crate) const VERSION: u32 = 5;
 
 #[derive(Debug)]
 pub(crate) enum Item<'a> {
@@ -53,9 +55,9 @@ pub(crate) enum Item<'a> {
         status: u8,
         body: &'a [u8],
     },
-    /// The cluster has adopted this version of the format of records and messages. This item
-    /// precedes all items that use the format.
-    Format(Format),
+    /// The sender uses the messages of this [`VERSION`]. A server of 0.1.6 may still be using older
+    /// ones, and switches when it gets this item, which must precede all others but the hello.
+    Format(u8),
     /// The number of servers in the sender's configuration file.
     Listed(u32),
     /// The leader of `group`, which has sessions with `links` servers, asks the receiver to take
@@ -69,18 +71,18 @@ pub(crate) enum Item<'a> {
     Reaches { server: u32, hops: u32 },
     /// A packet between the two ends of a tunnel, on its way to or from their relay.
     Tunnel(Packet<'a>),
-    /// Asks for the scrub with this id, or whether it is done. Needs format 4.
+    /// Asks for the scrub with this id, or whether it is done.
     Scrub(u64),
     /// The sender has done that scrub.
     Scrubbed(u64),
-    /// The space on the sender's disk. The receiver must support format 5.
+    /// The space on the sender's disk.
     Space(Space),
 }
 
 /// The space on a server's disk.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Space {
-    /// Which writes it has room for. Version 0.1.3 sends and expects the free bytes instead.
+    /// Which writes it has room for.
     pub(crate) allowance: Allowance,
     /// How many more MiB must be free for a rewrite of files, or 0 if none waits.
     pub(crate) missing_mib: u64,
@@ -287,9 +289,9 @@ impl<'a> Item<'a> {
                     out.number(*moves);
                 });
             }
-            Self::Format(format) => {
+            Self::Format(version) => {
                 out.push(9);
-                format.write(out);
+                out.push(*version);
             }
             Self::Done { version, groups } => {
                 out.push(7);
@@ -333,7 +335,7 @@ impl<'a> Item<'a> {
                 groups: from.numbers()?,
             },
             8 => Self::Elects(from.number()?, from.flag()?),
-            9 => Self::Format(Format::read(from)?),
+            9 => Self::Format(from.byte()?),
             60 => Self::Runnable(from.numbers()?),
             70 => Self::Reaches {
                 server: from.small()?,

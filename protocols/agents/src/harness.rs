@@ -7,7 +7,7 @@ mod tests;
 pub use checker::check;
 
 use crate::agent::{Address, Agent, BucketAddress, Origin, Output, Turn, echo};
-use crate::format::Format;
+use crate::log_rules::LogRules;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -135,7 +135,7 @@ impl<A: Agent> Alone<A> {
         let index = self.index;
         let mut outputs = Vec::new();
         let mut turn = Turn {
-            format: Format::LATEST,
+            rules: LogRules::LATEST,
             address: OWN_ADDRESS,
             epoch: 1,
             index,

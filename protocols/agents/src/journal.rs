@@ -8,7 +8,6 @@
 //! sequence number of a record in this log.
 
 use crate::codec::{Read, Write};
-use crate::format::Format;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use chatroom_machine::LOG_BARRIER;
@@ -20,7 +19,11 @@ pub(crate) const CHUNK_SIZE: usize = 64 << 10;
 /// add 50% to the bytes written. The log peaks at four times the size of the states, while a new
 /// checkpoint is written and the old one is still kept.
 const LOG_RATIO: usize = 2;
-/// The tags of a consensus record, and of the parts of a checkpoint.
+/// The version of the records. Every checkpoint begins with it, so that a release which can't read
+/// them refuses the log.
+const FORMAT: u8 = 5;
+/// The tags of a consensus record, and of the parts of a checkpoint. Only the oldest logs have a
+/// plain `BEGIN`.
 pub(crate) const RECORD: u8 = 0;
 pub(crate) const BEGIN: u8 = 1;
 pub(crate) const CHUNK: u8 = 2;
@@ -73,9 +76,6 @@ struct Cost {
 
 #[derive(Debug, Default)]
 pub(crate) struct Journal {
-    /// The format version of the records. Every checkpoint begins with it, so that an earlier
-    /// release refuses the log.
-    pub(crate) format: Format,
     /// Checkpoints are requested to free space only once at least this many bytes of records follow
     /// them.
     slack: usize,
@@ -225,7 +225,8 @@ pub(crate) const fn is_full_chunk(record: &[u8]) -> bool {
 /// The records read from the journal at startup, by owner.
 #[derive(Debug, Default)]
 pub(crate) struct Recovery {
-    pub(crate) format: Format,
+    /// Whether any checkpoint has the current [`FORMAT`].
+    pub(crate) has_current_format: bool,
     pub(crate) groups: BTreeMap<Owner, Recovered>,
 }
 
@@ -243,7 +244,8 @@ impl Recovery {
             RECORD => group.add_record(from),
             BEGIN | BEGIN_WITH_FORMAT => {
                 if tag == BEGIN_WITH_FORMAT {
-                    self.format = self.format.max(Format::read(from)?);
+                    let format = from.byte().filter(|format| *format <= FORMAT)?;
+                    self.has_current_format |= format == FORMAT;
                 }
                 group.open = Some(Unfinished {
                     from: position,
@@ -313,12 +315,8 @@ impl Journal {
         self.abandoned.extend(chunks.into_values().flatten());
     }
 
-    /// Returns the chunks that the driver may now replace with a [`LOG_BARRIER`]. There are none while
-    /// the server could still be rolled back to a release that can't read a barrier.
+    /// Returns the chunks that the driver may now replace with a [`LOG_BARRIER`].
     pub(crate) fn take_abandoned(&mut self) -> Vec<u64> {
-        if !self.format.has_log_barriers() {
-            self.abandoned.clear();
-        }
         for &position in self.abandoned.iter().filter(|at| **at >= self.first) {
             let cost = self.costs[(position - self.first) as usize];
             self.removed.insert(position, cost.bytes);
@@ -364,7 +362,6 @@ impl Journal {
         what: ToStore,
         mut store: impl FnMut(Vec<u8>) -> u64,
     ) {
-        let format = self.format;
         let mut write = |tag, body: &[u8]| {
             let mut record = Vec::with_capacity(body.len() + 11);
             record.push(tag);
@@ -389,11 +386,7 @@ impl Journal {
                 }
             }
             ToStore::Begin => {
-                let first = if !format.is_recorded() {
-                    write(BEGIN, &[])
-                } else {
-                    write(BEGIN_WITH_FORMAT, &[format as u8])
-                };
+                let first = write(BEGIN_WITH_FORMAT, &[FORMAT]);
                 self.open.insert(
                     group,
                     Needed {
@@ -409,9 +402,7 @@ impl Journal {
             }
             ToStore::Abandon => {
                 // Without this record, a restart would hold the chunks until the end of the log.
-                if format.logs_abandoned_checkpoints() {
-                    write(ABANDON, &[]);
-                }
+                write(ABANDON, &[]);
                 self.open.remove(&group);
             }
             ToStore::Postpone => drop(self.postponed.insert(group, self.size)),
@@ -652,7 +643,6 @@ mod tests {
     #[test]
     fn only_chunks_of_unfinished_checkpoints_are_abandoned() {
         let mut journal = Journal::new(1 << 20);
-        journal.format = Format::LATEST;
         let mut records = Vec::new();
         let chunk = || ToStore::Chunk(alloc::vec![7]);
         for (group, what) in [
@@ -685,16 +675,16 @@ mod tests {
     }
 
     #[test]
-    fn no_chunk_becomes_a_barrier_in_the_log_of_an_earlier_format() {
-        for (format, expected) in [(Format::V3, &[][..]), (Format::V4, &[1])] {
-            let mut journal = Journal::new(1 << 20);
-            journal.format = format;
-            let chunk = ToStore::Chunk(alloc::vec![7]);
-            for what in [ToStore::Begin, chunk, ToStore::Abandon] {
-                store(&mut journal, 2, what);
-            }
-            assert_eq!(journal.take_abandoned(), expected);
-        }
+    fn recovery_reads_earlier_formats_and_refuses_later_ones() {
+        let is_current = |record: &[u8]| {
+            let mut recovery = Recovery::default();
+            recovery.read(0, record)?;
+            Some(recovery.has_current_format)
+        };
+        assert_eq!(is_current(&[BEGIN, 2]), Some(false));
+        assert_eq!(is_current(&[BEGIN_WITH_FORMAT, 2, 4]), Some(false));
+        assert_eq!(is_current(&[BEGIN_WITH_FORMAT, 2, FORMAT]), Some(true));
+        assert_eq!(is_current(&[BEGIN_WITH_FORMAT, 2, FORMAT + 1]), None);
     }
 
     #[test]

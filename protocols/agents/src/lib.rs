@@ -21,7 +21,7 @@
 //! - A *store* is an agent of the key-value type.
 //! - A *value* is the contents of one log slot: a timestamp and many entries. The timestamps define
 //!   *log time*, the group's replicated clock.
-//! - A *format* is a version of the rules by which a log is applied.
+//! - A log's *rules* say what its entries do. They have versions, because stored logs are replayed.
 //! - The *journal* is the write-ahead log that all replicas on a server share, and a *checkpoint*
 //!   is a snapshot in the journal.
 //! - An *incarnation* is one run of a server's process. The *tick* is the server's periodic timer,
@@ -88,7 +88,6 @@ mod event;
 #[cfg(any(feature = "_simulation", not(feature = "_server-only")))]
 pub mod examples;
 mod findings;
-mod format;
 mod frame;
 #[cfg(any(feature = "_simulation", not(feature = "_server-only")))]
 pub mod harness;
@@ -97,6 +96,7 @@ pub mod harness;
 pub mod inspect;
 mod journal;
 mod keys;
+mod log_rules;
 mod message;
 mod probe;
 mod proposals;

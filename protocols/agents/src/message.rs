@@ -11,8 +11,8 @@ pub(crate) use restore::{Action, Mode, RESTORING, Step};
 use crate::agent::{Address, BucketAddress, Origin};
 use crate::bounds::Bounds;
 use crate::codec::{Read, Write};
-use crate::format::Format;
 use crate::keys::GroupId;
+use crate::log_rules::LogRules;
 use crate::reply::Reply;
 use crate::settings::{Assignment, Settings};
 use alloc::boxed::Box;
@@ -63,7 +63,7 @@ pub(crate) struct AgentMessage<'a> {
     /// sequence numbers, so a batch is routed and deduplicated at the cost of one message.
     pub(crate) more: (u64, &'a [u8]),
     /// Whether the leader must send the replies to the client's server, even if that server has its
-    /// own replica. Needs [`Format::V1`].
+    /// own replica.
     pub(crate) wants_relay: bool,
 }
 
@@ -140,8 +140,8 @@ pub(crate) enum Entry<'a> {
         bucket: u16,
         count: u64,
     },
-    /// All later entries are applied by the rules of this format.
-    Format(Format),
+    /// All later entries are applied by these rules.
+    Format(LogRules),
     /// Ends a store's key migration. Proposed once the probe has checked every bucket.
     Probe(Probe),
     Confirmation(Confirmation),
@@ -151,7 +151,7 @@ pub(crate) enum Entry<'a> {
     /// Makes the replicas checksum their states after this value, and compare the result with the
     /// leader's. See `replica/comparison.rs`.
     CompareStates,
-    /// A step of restoring a backup. Needs [`Format::V2`].
+    /// A step of restoring a backup.
     Restore(Step<'a>),
 }
 
@@ -343,9 +343,9 @@ impl Entry<'_> {
                 out.push(40);
                 step.write(out);
             }
-            Self::Format(format) => {
+            Self::Format(rules) => {
                 out.push(7);
-                format.write(out);
+                rules.write(out);
             }
             Self::Probe(probe) => {
                 out.push(8);
@@ -402,7 +402,7 @@ impl<'a> Entry<'a> {
                 bucket: from.small()?,
                 count: from.number()?,
             },
-            7 => Self::Format(Format::read(from)?),
+            7 => Self::Format(LogRules::read(from)?),
             8 => Self::Probe(Probe {
                 from: from.number()?,
                 unchecked: from.numbers()?,

@@ -6,7 +6,7 @@ mod queue;
 use crate::bounds::Bounds;
 use crate::clock::LogClock;
 use crate::codec::Write;
-use crate::format::Format;
+use crate::log_rules::LogRules;
 use crate::message::{Confirmation, Endpoint, Entry, Position};
 use crate::state::{Audit, Scope, State};
 use alloc::collections::{BTreeMap, VecDeque};
@@ -22,8 +22,7 @@ const ACK_DELAY: Duration = Duration::from_millis(100);
 const MAX_ACKS: usize = 256;
 /// While a timer is pending, the leader logs the time after `1 / TIME_STEPS` of the remaining
 /// delay, but at most once per [`MIN_TIME_STEP`]. If all replicas restart, the timer loses at most
-/// that much progress. From [`Format::V3`] on, a delay that an application has chosen loses at most
-/// [`MAX_TIME_STEP`].
+/// that much progress. A delay that an application has chosen loses at most [`MAX_TIME_STEP`].
 const TIME_STEPS: u64 = 16;
 const MIN_TIME_STEP: Duration = Duration::from_millis(1_000);
 const MAX_TIME_STEP: Duration = Duration::from_millis(5_000);
@@ -53,10 +52,8 @@ pub(crate) struct Proposals {
     acks_since: Instant,
     /// The version of the settings that this leader has proposed.
     settings: Option<u64>,
-    /// The version of the log's format that all servers support, and the version that this leader
-    /// has proposed.
-    pub(crate) format: Format,
-    proposed_format: Format,
+    /// Whether this leader has proposed to switch the log to the latest rules.
+    pub(crate) has_proposed_rules: bool,
     /// The flow-control limits from this server's options, which it logs when it leads.
     pub(crate) bounds: Option<Bounds>,
     /// When to have the replicas compare their states.
@@ -87,7 +84,6 @@ impl Proposals {
     pub(crate) fn reset(&mut self) {
         *self = Self {
             clock: self.clock,
-            format: self.format,
             bounds: self.bounds,
             compare_at: self.compare_at,
             is_draining: self.is_draining,
@@ -222,7 +218,7 @@ impl Proposals {
         let step = |at: u64| {
             let step = ((at - self.last) / TIME_STEPS).max(MIN_TIME_STEP.as_micros());
             let most = MAX_TIME_STEP.as_micros();
-            if step > most && state.format.bounds_time_steps() && state.has_delays() {
+            if step > most && state.has_delays() {
                 most
             } else {
                 step
@@ -258,7 +254,7 @@ impl Proposals {
         (has_urgent_entries || frees_turns) && !self.is_draining
             || self.wants_time
             || self.confirmations(state).next().is_some()
-            || self.needs_format(state)
+            || self.needs_rules(state)
             || self.needs_settings(state, scope)
             || self.acks.len() >= MAX_ACKS
             || self.due(state).is_some_and(|at| at <= now)
@@ -273,8 +269,8 @@ impl Proposals {
             .filter(move |expected| expected.slot >= first)
     }
 
-    fn needs_format(&self, state: &State) -> bool {
-        self.format > state.format.max(self.proposed_format)
+    fn needs_rules(&self, state: &State) -> bool {
+        !state.rules.are_latest() && !self.has_proposed_rules
     }
 
     fn needs_settings(&self, state: &State, scope: Scope<'_>) -> bool {
@@ -305,17 +301,14 @@ impl Proposals {
         self.linger = None;
         let mut value = Vec::with_capacity(self.queue.next_size() + 64);
         value.number(self.last);
-        let is_audited = self.format.max(state.format).has_audits();
-        if is_audited {
-            Audit::write_expected(log, &mut value);
-        }
+        Audit::write_expected(log, &mut value);
         for confirmation in self.confirmations(state) {
             self.confirmed = confirmation.slot + 1;
             Entry::Confirmation(confirmation).write(&mut value);
         }
-        if self.needs_format(state) {
-            self.proposed_format = self.format;
-            Entry::Format(self.format).write(&mut value);
+        if self.needs_rules(state) {
+            self.has_proposed_rules = true;
+            Entry::Format(LogRules::LATEST).write(&mut value);
         }
         if self.needs_settings(state, scope) {
             self.settings = Some(scope.group.version);
@@ -328,10 +321,7 @@ impl Proposals {
             }
             .write(&mut value);
         }
-        if let Some(bounds) = self
-            .bounds
-            .filter(|_| is_audited && self.bounds != state.bounds)
-        {
+        if let Some(bounds) = self.bounds.filter(|_| self.bounds != state.bounds) {
             Entry::Bounds(bounds).write(&mut value);
         }
         if self
@@ -347,10 +337,8 @@ impl Proposals {
         if !self.is_draining {
             self.queue.fill(&mut value);
         }
-        if is_audited {
-            self.log = Some(checksum::add(log, &value));
-            self.in_flight.extend(self.log);
-        }
+        self.log = Some(checksum::add(log, &value));
+        self.in_flight.extend(self.log);
         Some(Bytes::Data(value.into()))
     }
 }

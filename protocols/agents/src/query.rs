@@ -33,14 +33,14 @@ pub(crate) enum Query {
     },
     /// A scan of some buckets of a sharded store or an entity type.
     Scan { scan: Scan, buckets: Vec<u16> },
-    /// An encoded `find` in all buckets of entities, beyond the position `after`. Needs format 3.
+    /// An encoded `find` in all buckets of entities, beyond the position `after`.
     Find {
         request: String,
         after: Vec<u8>,
-        /// The version of the code at the asking server. One above 1 needs format 4.
+        /// The version of the code at the asking server.
         deployed: u64,
     },
-    /// A look at the entity that the `command` of a client's call names. Needs format 3.
+    /// A look at the entity that the `command` of a client's call names.
     Entity { bucket: u16, command: String },
 }
 
@@ -66,7 +66,7 @@ pub(crate) enum QueryResult {
         revision: u64,
         is_confirmed: bool,
     },
-    /// No watched key has changed up to `revision`, and the watch goes on waiting. Needs format 4.
+    /// No watched key has changed up to `revision`, and the watch goes on waiting.
     Progress {
         revision: u64,
     },

@@ -937,7 +937,7 @@ impl Reference {
         let mut outputs = Vec::new();
         let sender = &Address(observed.sender.0.clone(), Probe::armed());
         let mut turn = Turn {
-            format: crate::format::Format::LATEST,
+            rules: crate::log_rules::LogRules::LATEST,
             address,
             epoch: observed.epoch,
             index: observed.index,

@@ -41,7 +41,6 @@ use crate::codec::Write;
 use crate::consensus_codec::{read_record, write_record};
 use crate::envelope::{Content, Envelope};
 use crate::event::AgentsEvent;
-use crate::format::Format;
 use crate::journal::ToStore;
 use crate::message::{Endpoint, Entry, Position, RESEND_TIMEOUT};
 use crate::proposals::Proposals;
@@ -649,7 +648,6 @@ impl Replica {
         } else {
             new_epoch(&env)
         };
-        self.proposals.format = env.format;
         self.proposals.bounds = Some(env.bounds);
         self.proposals.expire_pause(now);
         if self.is_stored
@@ -800,10 +798,9 @@ impl Replica {
     }
 
     /// Returns the state's size in bytes for operators, as its quota counts it if there is one.
-    pub(crate) fn reported_size(&self, scope: Scope<'_>, format: Format) -> u64 {
+    pub(crate) fn reported_size(&self, scope: Scope<'_>) -> u64 {
         self.state
             .usage(scope)
-            .filter(|_| format.reports_quota_usage())
             .map_or(self.size, |usage| usage.used as u64)
     }
 }

@@ -51,9 +51,6 @@ pub(crate) struct Style {
     /// Whether errors get the store's codes. A request in the session syntax of all agents gets
     /// `rejected` instead, which is what programs that use the client `Agent` handle.
     pub(crate) has_store_codes: bool,
-    /// Whether the client's frame was converted to an escaped line, because servers of an earlier
-    /// release can't pass frames to a key-value store. The reply must then be converted back.
-    pub(crate) is_escaped: bool,
     pub(crate) in_session: bool,
 }
 
@@ -73,10 +70,6 @@ impl Style {
                 code,
                 reason: reason.into(),
             }
-        } else if self.is_escaped
-            && let Ok(line) = str::from_utf8(text)
-        {
-            Reply::text(KeyValue::frame(line))
         } else {
             reply
         }

@@ -14,7 +14,7 @@ const OPEN: &[u8] = b"@grid session";
 /// request's number in the session, and the message for the agent.
 const ONCE: &[u8] = b"@grid once ";
 /// The start of a logged request that has a [`Header`]. No request that was logged before version 2
-/// of the log format begins with these bytes: clients sent UTF-8, and servers sent varints in their
+/// of the log's rules begins with these bytes: clients sent UTF-8, and servers sent varints in their
 /// shortest form.
 const HAS_HEADER: &[u8] = &[0xfe, 0];
 

@@ -47,7 +47,6 @@ mod storage;
 mod tables;
 #[cfg(test)]
 mod tests;
-mod upgrade;
 mod usage;
 mod versions;
 
@@ -58,7 +57,7 @@ use crate::composition::Composition;
 use crate::directory::Directory;
 use crate::entity_host::EntityHost;
 use crate::event::{AgentsEvent, Cx};
-use crate::format::Format;
+use crate::frame;
 use crate::reply::Reply;
 use crate::request::{is_backup_command, is_session_command, is_store_backup};
 use crate::request_tracker::RequestTracker;
@@ -213,10 +212,10 @@ pub enum Command<'a> {
 
 impl Protocol for Agents {
     const WORD: &'static str = "agents";
-    const VERSION: u32 = Format::LATEST as u32;
+    const VERSION: u32 = frame::VERSION;
     const BYTES: bool = true;
     const RESIZES: bool = true;
-    const MIXES_SIZES_SINCE: Option<u32> = Some(Format::V2 as u32);
+    const MIXES_SIZES_SINCE: Option<u32> = Some(0);
     const FRAMES: bool = true;
     const FLUSHES: bool = true;
     const VOLUMES: &'static [Volume] = &[Volume {

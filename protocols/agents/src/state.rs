@@ -45,7 +45,7 @@ pub(crate) use writer::Writer;
 use crate::agent_type::AgentType;
 use crate::bounds::{Backpressure, Bounds};
 use crate::codec::Read;
-use crate::format::Format;
+use crate::log_rules::LogRules;
 use crate::message::{AgentMessage, Endpoint, Entry, OutboxEntry, Position};
 use crate::settings::{Assignment, Settings};
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque, btree_map};
@@ -65,8 +65,8 @@ pub(crate) const SNAPSHOT_PANICKED: &str = "its `snapshot` panicked. It goes on,
 /// The replicated state of one group.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct State {
-    /// The format version that governs how the next entry is applied.
-    pub(crate) format: Format,
+    /// The rules by which the next entry is applied.
+    pub(crate) rules: LogRules,
     /// Log time in microseconds: the highest timestamp of any applied value.
     pub(crate) now: u64,
     /// Identifies this history of the group, and differs after a state loss. 0 until it is
@@ -96,7 +96,7 @@ pub(crate) struct State {
     /// The number of unacknowledged entries in all outboxes.
     pub(crate) waiting: usize,
     pub(crate) backlog: Backlog,
-    /// The flow-control limits. `None` until a leader has logged them, which needs [`Format::V1`].
+    /// The flow-control limits. `None` until a leader has logged them.
     pub(crate) bounds: Option<Bounds>,
     pub(crate) mailboxes: Mailboxes,
     pub(crate) sessions: Sessions,
@@ -284,9 +284,7 @@ impl State {
         effects: &mut Effects,
     ) -> Result<bool, Stop> {
         let mut rest = whole;
-        let Some((now, mut value)) = rest
-            .number()
-            .zip(self.audit.admit(whole, rest, self.format))
+        let Some((now, mut value)) = rest.number().zip(self.audit.admit(whole, rest, self.rules))
         else {
             return if self.audit.has_another_log() {
                 Err(Stop::LogDiffers)
@@ -345,8 +343,8 @@ impl State {
                         arrived.map(|received| (chunk.from, (chunk.bucket, chunk.count), received));
                     effects.arrived.extend(news);
                 }
-                Entry::Format(format) => {
-                    self.format = self.format.max(format);
+                Entry::Format(rules) => {
+                    self.rules = self.rules.max(rules);
                     self.begin_rehash(scope, had_begun);
                     if self.has_begun() {
                         self.open_batch(scope, effects);

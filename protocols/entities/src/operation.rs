@@ -11,7 +11,7 @@ use alloc::string::ToString;
 use core::fmt;
 use core::num::NonZeroU64;
 
-/// What all voters of a log can parse. The names are those of the agents' formats.
+/// How the commands at a position of a log are parsed. The names are those of the agents' log rules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Syntax {
     /// The syntax of version 0.1.0.

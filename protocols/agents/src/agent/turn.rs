@@ -2,7 +2,7 @@
 
 use super::address::{Address, BucketAddress};
 use crate::epoch::first_id;
-use crate::format::Format;
+use crate::log_rules::LogRules;
 use crate::settings::Target;
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -19,8 +19,8 @@ pub const MAX_MESSAGE: usize = 1 << 20;
 /// outputs only after the message is committed and, for a durable agent, on disk.
 #[derive(Debug)]
 pub struct Turn<'a> {
-    /// The version of the rules for applying entries that is in force at this position of the log.
-    pub(crate) format: Format,
+    /// The rules that are in force at this position of the log.
+    pub(crate) rules: LogRules,
     /// The bucket that handles the message, and the epoch in which its state began. An agent starts
     /// a new epoch whenever it loses its state.
     pub(crate) address: BucketAddress,

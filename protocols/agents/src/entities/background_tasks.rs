@@ -289,7 +289,7 @@ impl Entities {
     pub(super) fn resume_background_task(&mut self, turn: &Turn<'_>, function: &str, number: u64) {
         let encoded = self.copy_background_task(function, number);
         let mut task = BackgroundTask::decode(&encoded);
-        if turn.format.has_fair_retries() && !self.injects(Bug::RetryJumpsQueue) {
+        if turn.rules.has_fair_retries() && !self.injects(Bug::RetryJumpsQueue) {
             task.place = Some(self.next_number());
         }
         self.records.put(

@@ -13,8 +13,8 @@ use super::mailbox::{Call, Caller};
 use super::records::Kind;
 use super::{Bug, Entities, traces};
 use crate::agent::Turn;
-use crate::format::Format;
 use crate::keys::{hash, mix};
+use crate::log_rules::LogRules;
 use chatroom_entity_protocol::{
     CallEffects, Code, EarlyRun, Effect, Invocation, Lineage, Outcome, Task,
 };
@@ -71,7 +71,7 @@ impl Entities {
     /// Returns a hash of a client's call, and of all that its handler can see of the entity `key`.
     pub(crate) fn basis(
         &self,
-        format: Format,
+        rules: LogRules,
         epoch: u64,
         key: &str,
         invocation: Invocation<'_>,
@@ -96,7 +96,7 @@ impl Entities {
         ];
         let deleted = self
             .last_deleted_event(key)
-            .filter(|_| format.has_deletions_in_basis());
+            .filter(|_| rules.has_deletions_in_basis());
         entity
             .into_iter()
             .chain(deleted)
@@ -118,7 +118,7 @@ impl Entities {
                 .is_some_and(|lead| lead <= MAX_LEAD)
             && run.basis
                 == self.basis(
-                    turn.format,
+                    turn.rules,
                     turn.epoch,
                     key,
                     call.invocation,

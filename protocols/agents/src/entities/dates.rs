@@ -146,7 +146,7 @@ impl Entities {
         let mark = stuck_mark(key, plan.name);
         if plan.next.is_some() {
             self.records.remove(&mark);
-        } else if turn.format.marks_stuck_schedules() {
+        } else if turn.rules.marks_stuck_schedules() {
             self.records.put(&mark, &record);
         }
     }

@@ -126,7 +126,7 @@ impl Entities {
         work: Work<'_>,
         error: Outcome<'_>,
     ) {
-        if !turn.format.has_dead_letters() {
+        if !turn.rules.has_dead_letters() {
             return;
         }
         if self.injects(Bug::DropsDeadLetter)

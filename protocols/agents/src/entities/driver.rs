@@ -6,7 +6,7 @@
 use super::Entities;
 use super::ports::{OnReply, Port, Receiver};
 use crate::agent::{Address, Agent, BucketAddress, Origin, Output, Turn};
-use crate::format::Format;
+use crate::log_rules::LogRules;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -349,7 +349,7 @@ impl Driver {
         let known = entities.last_number;
         let mut outputs = Vec::new();
         let mut turn = Turn {
-            format: Format::LATEST,
+            rules: LogRules::LATEST,
             address,
             epoch: EPOCH,
             index: self.turns,

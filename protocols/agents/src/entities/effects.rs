@@ -156,7 +156,7 @@ impl Entities {
                 Effect::Return(_) | Effect::State(_) | Effect::Put { .. }
             )
         });
-        if turn.format.has_call_details() && !begins_no_work {
+        if turn.rules.has_call_details() && !begins_no_work {
             trace = passed_on(call.id, lineage.trace, effects);
             lineage.trace = &trace;
         }
@@ -164,7 +164,7 @@ impl Entities {
             lineage.caller = "";
         }
         for (index, effect) in effects.iter().enumerate() {
-            let is_unnamed = turn.format.has_unnamed_schedules()
+            let is_unnamed = turn.rules.has_unnamed_schedules()
                 && effects[..index].ends_with(&[Effect::Cancel(UNNAMED)]);
             self.free_name(turn, key, effect, is_unnamed);
             match *effect {
@@ -355,7 +355,7 @@ impl Entities {
             call.caller.write(&mut caller);
             self.records
                 .put(&Kind::Deferred.with(key, call.id), &caller);
-        } else if turn.format.has_dead_letters() {
+        } else if turn.rules.has_dead_letters() {
             // Nobody misses a reply to these, so a handler may never send one, and must not fail.
             if self.records.count(Kind::Unheard.key(key)) >= MAX_PENDING {
                 self.records.pop_first(&Kind::Unheard.key(key));

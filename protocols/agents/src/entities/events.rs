@@ -61,7 +61,7 @@ struct Stream {
     trimmed: u64,
     last: u64,
     bytes: usize,
-    /// Whether the entity's first event is retained. Never true before format 3.
+    /// Whether the entity's first event is retained. Never true before version 3 of the rules.
     is_whole: bool,
 }
 
@@ -107,10 +107,10 @@ impl Entities {
             trimmed: floor,
             last: floor,
             bytes: 0,
-            is_whole: turn.format.tracks_first_event(),
+            is_whole: turn.rules.tracks_first_event(),
         });
         let before = stream.last;
-        if turn.format.has_fixed_event_expiry()
+        if turn.rules.has_fixed_event_expiry()
             && let Some(expiry) = self.records.deadline(&Kind::Stream.key(key))
         {
             // The stream goes on, but the events of the deleted entity must still go.
@@ -323,7 +323,7 @@ impl Entities {
     /// are removed.
     pub(super) fn close_stream(&mut self, turn: &Turn<'_>, key: &str) {
         let record = Kind::Stream.key(key);
-        if turn.format.has_fixed_event_expiry() && self.records.deadline(&record).is_some() {
+        if turn.rules.has_fixed_event_expiry() && self.records.deadline(&record).is_some() {
             return;
         }
         if let Some(stream) = self.stream(key) {

@@ -10,7 +10,6 @@ use super::quota::MESSAGE_LIMIT;
 use super::records::{Kind, owner_of};
 use super::search::search;
 use crate::findings::Findings;
-use crate::format::Format;
 use crate::settings::Settings;
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -169,15 +168,10 @@ impl<'s> BucketExtension<'s> {
 
     /// Returns the key of a client's message, if the message would only join a queue of at least `ahead`
     /// others for that key.
-    pub(crate) fn queues_behind(
-        self,
-        format: Format,
-        message: &[u8],
-        ahead: usize,
-    ) -> Option<&str> {
+    pub(crate) fn queues_behind(self, message: &[u8], ahead: usize) -> Option<&str> {
         let key = str::from_utf8(Command::routing_key(message)).ok()?;
         let is_queued = self.0.mailbox_len(key) >= ahead
-            && Command::parse(message, format.into()).is_ok_and(|command| command.call().is_some());
+            && Command::parse(message, Syntax::V3).is_ok_and(|command| command.call().is_some());
         is_queued.then_some(key)
     }
 

@@ -62,7 +62,7 @@ impl Entities {
         part: Part<'_>,
     ) -> Result<Imported, Failure> {
         // Servers log this once they all support it, which may be just before the shard switches.
-        if !turn.format.has_imports() {
+        if !turn.rules.has_imports() {
             let reason = "the shard has yet to switch to the format that has imports";
             return Err(Failure::new(Code::Unavailable, reason));
         }

@@ -65,7 +65,7 @@ pub(crate) struct Definition {
     default: Vec<u8>,
     /// The key of the record at which the backfill goes on. It is empty once that has ended.
     backfill: Vec<u8>,
-    /// There is none before format 4, nor from the supervisor of an earlier release.
+    /// An index that an early release has stored has none.
     pub(crate) description: Option<Description>,
 }
 

@@ -115,7 +115,7 @@ pub(super) fn read_invocation<'a>(from: &mut &'a [u8]) -> Option<Invocation<'a>>
     })
 }
 
-/// What only some calls have, and none before format 3.
+/// What only some calls have, and none before version 3 of the rules.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Details<'a> {
     pub(super) lineage: Lineage<'a>,
@@ -310,7 +310,7 @@ impl Entities {
         caller: Caller<'_>,
         mut details: Details<'_>,
     ) -> u64 {
-        if !turn.format.has_call_details() {
+        if !turn.rules.has_call_details() {
             details = Details::default();
         } else if !traces::is_valid(details.lineage.trace) {
             details.lineage.trace = "";

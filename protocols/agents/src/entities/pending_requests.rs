@@ -281,7 +281,7 @@ impl Entities {
             (_, Target::BackgroundTask { id, .. }) => {
                 request.send(turn, &record, request.request(id, Action::Cancel));
                 request.history.is_cancelled = true;
-                if turn.format.tracks_stopping_tasks() && request.callback.is_some() {
+                if turn.rules.tracks_stopping_tasks() && request.callback.is_some() {
                     request.name = name;
                     let count = self.count_stopping(key, name) + 1;
                     self.records

@@ -47,7 +47,7 @@ impl fmt::Display for Receipt {
 pub(super) struct Callback<'a> {
     pub(super) key: &'a str,
     pub(super) invocation: Invocation<'a>,
-    /// There is none before [`Format::V3`](crate::format::Format::V3).
+    /// There is none before [`LogRules::V3`](crate::log_rules::LogRules::V3).
     pub(super) receipt: Option<Receipt>,
     pub(super) lineage: Lineage<'a>,
 }

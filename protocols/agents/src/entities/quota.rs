@@ -92,7 +92,7 @@ impl Entities {
             reserve = 0;
         }
         let has_reserve =
-            || turn.format.has_quota_reserve() && self.records.counter(Counter::Reserve) < reserve;
+            || turn.rules.has_quota_reserve() && self.records.counter(Counter::Reserve) < reserve;
         let calls = self.mailbox_len(key);
         let reason = if self.is_full(turn) && !has_reserve() {
             no_room(turn.used_by_others + self.used(), quota)

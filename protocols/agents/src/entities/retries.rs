@@ -102,7 +102,7 @@ fn fingerprint(key: &str, invocation: Invocation<'_>, hash_arguments: fn(&str) -
     )
 }
 
-/// Returns the fingerprint of a numbered call from format 4 on. Its record is kept under its
+/// Returns the fingerprint of a numbered call from version 4 of the rules on. Its record is kept under its
 /// client, so only this tells an erasure whose result it is. It has 16 bits of ones, 32 of the key's
 /// hash, and 16 of the plain fingerprint.
 fn with_key(fingerprint: u64, key: &str) -> u64 {
@@ -124,7 +124,7 @@ impl Entities {
         awaits: Awaits,
     ) -> Result<(), Failure> {
         let invocation = call.invocation;
-        // Earlier formats treat an idempotency key as a client whose single call has the number 0.
+        // Earlier rules treat an idempotency key as a client whose single call has the number 0.
         let scoped_key;
         let (client, number) = match call.id {
             CallId::Numbered { client, number } => (client, number.get()),
@@ -136,7 +136,7 @@ impl Entities {
         let known_oldest = self.records.read(&Kind::Client.key(client), Read::number);
         if matches!(call.id, CallId::Idempotent(_))
             && known_oldest.is_none()
-            && turn.format.has_idempotency_records()
+            && turn.rules.has_idempotency_records()
         {
             let record = self.idempotent_record(client);
             let fingerprint = fingerprint(key, invocation, hash_json);
@@ -151,7 +151,7 @@ impl Entities {
             return Err(Failure::new(Code::Expired, reason));
         }
         // The results that this drops may be what the reserve lacks.
-        if known_oldest.is_some() && turn.format.has_quota_reserve() && self.is_full(turn) {
+        if known_oldest.is_some() && turn.rules.has_quota_reserve() && self.is_full(turn) {
             self.remember_client(turn, client, oldest);
         }
         let record = Kind::Result.numbered(client, number);
@@ -196,7 +196,7 @@ impl Entities {
     ) -> Result<bool, Failure> {
         let known = self.records.read(record, Kept::read);
         let stored = match call.id {
-            CallId::Numbered { .. } if turn.format.has_keyed_fingerprints() => {
+            CallId::Numbered { .. } if turn.rules.has_keyed_fingerprints() => {
                 with_key(fingerprint, key)
             }
             CallId::Numbered { .. } | CallId::Idempotent(_) => fingerprint,
@@ -251,7 +251,7 @@ impl Entities {
         name: &str,
         waits: bool,
     ) -> Result<(), Failure> {
-        // Calls from before `Format::V3` have the second kind of record.
+        // Calls from before `LogRules::V3` have the second kind of record.
         let records = [self.idempotent_record(name), Kind::Result.numbered(name, 0)];
         let read = |record: Vec<u8>| Some((self.records.read(&record, Kept::read)?, record));
         let Some((mut kept, record)) = records.into_iter().find_map(read) else {
@@ -274,7 +274,7 @@ impl Entities {
     fn remember_client(&mut self, turn: &Turn<'_>, client: &str, oldest: u64) {
         let mut value = Vec::new();
         value.number(oldest);
-        let retention = if turn.format.has_configurable_retention() {
+        let retention = if turn.rules.has_configurable_retention() {
             retention(turn).clamp(MIN_RETENTION, MAX_RETENTION)
         } else {
             MAX_RETENTION
@@ -317,7 +317,7 @@ impl Entities {
 
     /// Replaces the results of the numbered calls of `key`, so that a retry still takes no effect.
     pub(super) fn erase_results(&mut self, key: &str) {
-        // Calls with an idempotency key were clients of their own before `Format::V3`.
+        // Calls with an idempotency key were clients of their own before `LogRules::V3`.
         let clients = [&[Kind::Client as u8], scoped(key, "", "").as_bytes()].concat();
         while let Some((client, _)) = self.records.pop_first(&clients) {
             self.forget_client(owner_of(&client));
@@ -368,7 +368,7 @@ impl Entities {
         for waiter in kept.waiters.drain(..) {
             turn.answer(&waiter, &*result);
         }
-        kept.uses_reserve = turn.format.has_quota_reserve()
+        kept.uses_reserve = turn.rules.has_quota_reserve()
             && self.is_full(turn)
             && self.has_reserve_for(record, Store::quota(turn.attributes));
         if kept.uses_reserve {

@@ -22,7 +22,7 @@ use super::records::{Kind, owner_of, text};
 use crate::agent::BucketAddress;
 use crate::backup_format::Manifest;
 use crate::epoch::millis_of_id;
-use crate::format::Format;
+use crate::log_rules::LogRules;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -57,7 +57,7 @@ struct SavedType {
     name: String,
     id: u64,
     is_sharded: bool,
-    format: Format,
+    rules: LogRules,
 }
 
 #[derive(Debug, Default)]

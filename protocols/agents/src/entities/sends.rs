@@ -60,7 +60,7 @@ impl Entities {
             Some(callback) => {
                 self.await_reply(turn, key, route, Receiver::Agent, callback, lineage)
             }
-            None if turn.format.has_dead_letters() => OnReply::Unheard { key, message },
+            None if turn.rules.has_dead_letters() => OnReply::Unheard { key, message },
             None => OnReply::Ignore,
         };
         turn.send(&Port { route, on_reply }.to_string(), message);
@@ -82,7 +82,7 @@ impl Entities {
             receipt: None,
             lineage,
         };
-        if turn.format.tracks_awaited_replies() {
+        if turn.rules.tracks_awaited_replies() {
             let number = self.next_number();
             callback.receipt = Some(Receipt {
                 number,

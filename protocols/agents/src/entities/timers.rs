@@ -25,7 +25,7 @@ const MAX_DUE_IN_SHARD: usize = 512;
 
 /// Returns how many deadlines or dates a bucket handles at a time.
 pub(super) fn due_at_a_time(turn: &Turn<'_>) -> usize {
-    if turn.format.has_paced_deadlines() {
+    if turn.rules.has_paced_deadlines() {
         MAX_DUE.min(MAX_DUE_IN_SHARD.div_ceil(turn.buckets))
     } else {
         MAX_DUE
@@ -49,7 +49,7 @@ pub(super) fn due_time(turn: &Turn<'_>, millis: u64) -> u64 {
 /// Returns when a timer is due, in microseconds. Equal deadlines expire in the order of their names,
 /// so each is a microsecond later for each of the `earlier` timers that the same call has set.
 pub(super) fn timer_deadline(turn: &Turn<'_>, millis: u64, earlier: u64) -> u64 {
-    let rank = if turn.format.has_ordered_timers() {
+    let rank = if turn.rules.has_ordered_timers() {
         earlier
     } else {
         0
@@ -259,6 +259,6 @@ impl Entities {
     /// Returns whether an alarm is about to fire, and may handle all deadlines that are due.
     fn has_due_alarm(&self, turn: &Turn<'_>) -> bool {
         let now = turn.now().as_micros();
-        turn.format.has_paced_deadlines() && self.alarms.last().is_some_and(|next| *next <= now)
+        turn.rules.has_paced_deadlines() && self.alarms.last().is_some_and(|next| *next <= now)
     }
 }

@@ -21,7 +21,7 @@ impl Entities {
     /// Returns whether a client's new call goes to the front of its mailbox, however full that is.
     pub(super) fn may_overtake(&self, turn: &Turn<'_>, key: &str, handler: &str) -> bool {
         handler == UPGRADE
-            && turn.format.has_upgrade_recovery()
+            && turn.rules.has_upgrade_recovery()
             && self.head(key).is_some_and(|head| head.is_stuck())
             && !self.is_upgrading(key)
     }
@@ -37,7 +37,7 @@ impl Entities {
             return None;
         };
         // A worker of version 0.1.0 lacks the handler, but can serve the key.
-        (code != Code::NotFound && turn.format.has_upgrade_recovery() && self.is_upgrading(key))
+        (code != Code::NotFound && turn.rules.has_upgrade_recovery() && self.is_upgrading(key))
             .then_some(reason)
     }
 }

@@ -32,7 +32,7 @@ impl Entities {
         let version = declared.fold(deployed, u64::max);
         match versions.filter(|index| index.is_built()) {
             Some(versions) => {
-                // An earlier release's supervisor does not tell which states are newer than its code.
+                // Without a description, nothing tells which states are newer than the code.
                 if versions.description.is_some() {
                     self.check_newest(searched, versions)?;
                 }

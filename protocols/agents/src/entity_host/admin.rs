@@ -2,7 +2,7 @@
 
 use super::request::EntityRequest;
 use super::space::check_import;
-use super::{EntityHost, Server, UnknownType, Waiter, unknown_type};
+use super::{EntityHost, Server, UnknownType, Waiter, starting, unknown_type};
 use crate::event::Cx;
 use alloc::string::ToString;
 use chatroom_entity_protocol::admin::{AdminCommand, AdminRequest, ScrubProgress};
@@ -21,17 +21,8 @@ impl EntityHost {
         if let Some(reason) = cx.refusal(waiter.client, Role::Admin, request.word().as_bytes()) {
             return Err(Failure::new(Code::Forbidden, reason));
         }
-        let is_supported = if matches!(
-            request,
-            AdminRequest::Entity(_, AdminCommand::Import { .. })
-        ) {
-            server.format().has_imports()
-        } else {
-            server.format().has_admin_commands()
-        };
-        if !is_supported || !server.runs_agents() {
-            let reason = "the grid is starting, or not all of its servers support this request";
-            return Err(Failure::new(Code::Unavailable, reason));
+        if !server.runs_agents() {
+            return Err(starting());
         }
         match request {
             AdminRequest::Scrub(id) => self.scrub = Some((waiter.clone(), id)),

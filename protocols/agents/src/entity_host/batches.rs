@@ -10,7 +10,6 @@ use crate::agent::BucketAddress;
 use crate::codec::to_text;
 use crate::entities::traces::trace_of;
 use crate::event::Cx;
-use crate::format::Format;
 use crate::keys::hash;
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -31,21 +30,14 @@ pub(super) fn entity_of(address: BucketAddress, key: &str) -> Entity {
 }
 
 /// Sends a task to a supervisor, with a trace for each of its calls.
-pub(super) fn send_task(
-    cx: &mut Cx<'_>,
-    (supervisor, id): (Conn, TaskId),
-    batch: Batch<'_>,
-    format: Format,
-) {
+pub(super) fn send_task(cx: &mut Cx<'_>, (supervisor, id): (Conn, TaskId), batch: Batch<'_>) {
     let calls = || once(&batch.first).chain(&batch.further);
     let traces: Vec<_> = calls()
         .map(|call| trace_of(call.id, call.lineage.trace))
         .collect();
     let mut task = batch;
-    if format.has_call_details() {
-        for (call, trace) in once(&mut task.first).chain(&mut task.further).zip(&traces) {
-            call.lineage.trace = trace;
-        }
+    for (call, trace) in once(&mut task.first).chain(&mut task.further).zip(&traces) {
+        call.lineage.trace = trace;
     }
     send(cx, supervisor, to_text(Assignment { id, task }).into());
 }

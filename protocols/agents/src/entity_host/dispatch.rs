@@ -163,8 +163,7 @@ impl Dispatcher {
         {
             return true;
         }
-        let further = if state.format.has_call_batches() && declarations.is_free_of_io(&agent.name)
-        {
+        let further = if declarations.is_free_of_io(&agent.name) {
             self.sizes.further(shard, address, key)
         } else {
             Vec::new()
@@ -190,7 +189,7 @@ impl Dispatcher {
             is_early: false,
             further,
         };
-        send_task(cx, (client, id), batch, state.format);
+        send_task(cx, (client, id), batch);
         true
     }
 

@@ -104,7 +104,6 @@ impl EarlyRuns {
         let can_run = self.runs.len() < MAX_RUNS
             && !self.runs.contains_key(&entity)
             && !self.arriving.contains_key(&entity)
-            && shard.state.format.has_early_runs()
             && replica.takes_results()
             && !server.is_stopping()
             && shard.entities.is_idle(key)
@@ -135,7 +134,7 @@ impl EarlyRuns {
             id: format!("e{}-{:x}-{}", server.id(), server.incarnation(), self.count),
             time,
             basis: shard.entities.basis(
-                shard.state.format,
+                shard.state.rules,
                 bucket.epoch,
                 key,
                 call.invocation,
@@ -147,7 +146,7 @@ impl EarlyRuns {
             is_early: true,
             further: Vec::new(),
         };
-        send_task(cx, assigned, batch, shard.state.format);
+        send_task(cx, assigned, batch);
         self.runs.insert(entity, early);
         Start::RunsEarly
     }
@@ -163,10 +162,10 @@ impl EarlyRuns {
         self.runs.get(&run.entity()).is_some_and(|early| {
             let (key, call) = early.call.parse();
             let epoch = shard.state.buckets[&run.address.bucket].epoch;
-            let format = shard.state.format;
+            let rules = shard.state.rules;
             let basis = shard
                 .entities
-                .basis(format, epoch, key, call.invocation, call.lineage);
+                .basis(rules, epoch, key, call.invocation, call.lineage);
             early.basis == basis
         })
     }

@@ -38,9 +38,7 @@ impl Visits {
         for (id, buckets) in self.0.remove(&client).unwrap_or_default() {
             let command = Command::Forget { client: &id }.to_string();
             for address in buckets {
-                if server.format().has_client_goodbyes()
-                    && server.directory().agent(address.agent).is_some()
-                {
+                if server.directory().agent(address.agent).is_some() {
                     server.submit(cx, client, address, command.as_bytes());
                 }
             }

@@ -77,7 +77,7 @@ impl Indexer {
         }
     }
 
-    /// Returns what the buckets of a group lack, or `None` if its log can't take that yet.
+    /// Returns what the buckets of a group lack, or `None` if this server has no replica of it.
     fn commands_for(
         &mut self,
         server: &impl Server,
@@ -85,18 +85,11 @@ impl Indexer {
         group: usize,
     ) -> Option<Vec<(BucketAddress, String)>> {
         let state = &server.replica(group)?.state;
-        if !state.format.has_indexes() {
-            return None;
-        }
         let agent = server.directory().agent_of(group);
         let id = server.directory().group(group).id;
         let declared = declarations.indexes(&agent.name).unwrap_or_default();
         let version = declarations.version(&agent.name);
-        let description = |field: &str| {
-            declarations
-                .description(&agent.name, field)
-                .filter(|_| state.format.has_index_descriptions())
-        };
+        let description = |field: &str| declarations.description(&agent.name, field);
         let before = self.undeclared.remove(&id).unwrap_or_default();
         let undeclared = self.undeclared.entry(id).or_default();
         let mut commands = Vec::new();

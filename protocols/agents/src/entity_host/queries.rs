@@ -73,9 +73,7 @@ impl Queries {
         };
         let name = &server.directory().agents[request.agent].name;
         let mut candidates = declarations.with_query(name, call.invocation.handler);
-        candidates.any(|client| supervisors.takes_queries(client, name))
-            && server.format().has_entity_queries()
-            && !server.is_stopping()
+        candidates.any(|client| supervisors.takes_queries(client, name)) && !server.is_stopping()
     }
 
     /// Begins a call that [can run](Self::can_run) as a query.
@@ -101,15 +99,11 @@ impl Queries {
             number: batch,
             entity_type: Arc::clone(&server.directory().agents[request.agent].name),
             // Supervisors let the clients take turns, which they tell by the part before the dash.
-            id: if server.format().has_fair_queries() {
-                to_text(format_args!(
-                    "q{}.{}-{batch}",
-                    server.id(),
-                    waiter.client.slot()
-                ))
-            } else {
-                format!("q{}-{batch}", server.id())
-            },
+            id: to_text(format_args!(
+                "q{}.{}-{batch}",
+                server.id(),
+                waiter.client.slot()
+            )),
             size: request.command.len(),
             call: Unlogged {
                 waiter: waiter.clone(),
@@ -194,7 +188,7 @@ impl Queries {
         if let Awaits::Report(task, running) = awaits
             && connections.contains(running.supervisor)
         {
-            // A supervisor of version 0.1.1 ignores unasked data, but would refuse a new message.
+            // Unasked data tells the supervisor that nobody waits for the query any more.
             let result = &Outcome::Error(Code::Cancelled, &why.reason).encode();
             send(
                 cx,

@@ -182,14 +182,6 @@ impl Checker<'_> {
 
     /// Returns by how many bytes the effects grow the shard.
     fn check_effects(&self, effects: &[Effect<'_>]) -> Result<usize, Rejection> {
-        let syntax = self.shard.state.format.into();
-        if let Some(new) = effects.iter().find(|effect| effect.kind().since() > syntax) {
-            let reason = format!(
-                "the effect `{}` needs version 0.1.1 or later on all servers",
-                new.kind()
-            );
-            return Err(Rejection::NotYet(Failure::new(Code::Unavailable, reason)));
-        }
         self.shard.entities.check_limits(&self.run.key, effects)?;
         self.check_routes(effects)?;
         self.check_room(effects)

@@ -5,7 +5,6 @@ use crate::bounds::Backpressure;
 use crate::directory::{Agent, Directory};
 use crate::entities::Entities;
 use crate::event::Cx;
-use crate::format::Format;
 use crate::keys::GroupId;
 use crate::query::Query;
 use crate::replica::Replica;
@@ -26,9 +25,6 @@ pub(crate) trait Server {
 
     /// Returns a number that no other run of this server's process has.
     fn incarnation(&self) -> u64;
-
-    /// Returns the format that all servers support.
-    fn format(&self) -> Format;
 
     /// Returns whether the server has a table of agents that it may act on.
     fn runs_agents(&self) -> bool;

@@ -7,7 +7,7 @@ use chatroom_store::KeyValue;
 /// The error for requests to a group that is being restored.
 pub(crate) const RESTORING: &str = KeyValue::RESTORING;
 
-/// How a backup is loaded. All but the first of these need `Format::V3`.
+/// How a backup is loaded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Mode {
     /// The agent is restored by itself, and keeps its message streams instead of those in the
@@ -59,7 +59,7 @@ pub(crate) enum Action<'a> {
     /// Loads these [records](crate::backup_format::Record).
     Load(&'a [u8]),
     Finish,
-    /// Finishes, and leaves the group vacant. Needs `Format::V3`.
+    /// Finishes, and leaves the group vacant.
     FinishVacant,
 }
 

@@ -34,9 +34,6 @@ impl Linger {
 
     /// Adds the calls of an encoded entry. Returns `None` if any of it should be proposed at once.
     pub(super) fn with(mut self, state: &State, mut entry: &[u8]) -> Option<Self> {
-        if !state.format.has_lingering_proposals() {
-            return None;
-        }
         let Entry::Message(mut message) = Entry::read(&mut entry)? else {
             return None;
         };
@@ -45,7 +42,7 @@ impl Linger {
             if self.calls.len() >= MAX_CALLS {
                 return None;
             }
-            let key = extension.queues_behind(state.format, message.body, MIN_AHEAD)?;
+            let key = extension.queues_behind(message.body, MIN_AHEAD)?;
             self.calls.push((message.bucket, key.into()));
             if message.advance().is_none() {
                 return Some(self);

@@ -39,7 +39,7 @@ impl History {
         Some(state::read(
             spec,
             &spec.settings,
-            crate::format::Format::LATEST,
+            crate::log_rules::LogRules::LATEST,
             agent,
             at,
             &at.message,

@@ -37,7 +37,7 @@ impl Replica {
         self.size += value.len() as u64;
         let kind = Arc::clone(&self.state.settings.kind);
         let had_begun = self.state.has_begun();
-        let is_unaudited = !self.state.format.has_audits();
+        let is_unaudited = !self.state.rules.has_audits();
         let log = self.state.audit.log;
         let applied = self.state.apply(env.scope, slot, value, &mut effects);
         if self.state.audit.log != log && self.proposals.is_overtaken_by(self.state.audit.log) {
@@ -62,7 +62,7 @@ impl Replica {
         // Checkpoint after an upgrade: a replay would need the old type, or have no checksums to
         // verify.
         let is_upgraded = kind != self.state.settings.kind
-            || is_unaudited && self.state.format.has_audits() && !agent.kind.is_built_in;
+            || is_unaudited && self.state.rules.has_audits() && !agent.kind.is_built_in;
         if self.is_stored && (accepts_replay || had_begun && is_upgraded) {
             self.checkpoint_due = slot + 1;
         }

@@ -1,6 +1,5 @@
-//! Receives a peer's snapshot. As each chunk arrives, it is written to a checkpoint. From version 2
-//! of the servers' message format on, the new state is also restored while the chunks arrive. The
-//! old state stays in use until the last chunk, since the transfer may fail.
+//! Receives a peer's snapshot. As each chunk arrives, it is written to a checkpoint and restored.
+//! The old state stays in use until the last chunk, since the transfer may fail.
 //!
 //! The peer sends an *answer* to each request: some chunks, then a `Tip`, the message that ends a
 //! catch-up response. A large download needs a permit (see `transfer.rs`). A download has a
@@ -126,9 +125,7 @@ impl Downloads {
 }
 
 fn decline(env: ReplicaEnv<'_>, peer: u32, slot: u64, outputs: &mut Outputs) {
-    if env.streams() {
-        send(env, peer, &ToReplica::DeclineSnapshot { slot }, outputs);
-    }
+    send(env, peer, &ToReplica::DeclineSnapshot { slot }, outputs);
 }
 
 impl Replica {
@@ -276,7 +273,7 @@ impl Replica {
         let mut permit = None;
         // A replica that has stopped applying its log needs no permit: its repair has requests and
         // a backoff of its own.
-        if is_large && env.streams() && self.stopped().is_none() {
+        if is_large && self.stopped().is_none() {
             let downloads = &mut self.downloads;
             // A busy peer may answer long after another one has supplied a snapshot.
             if downloads.asked != Some(from) {

@@ -3,7 +3,6 @@
 use super::outputs::Outputs;
 use crate::bounds::Bounds;
 use crate::event::AgentsEvent;
-use crate::format::Format;
 use crate::state::Scope;
 use crate::table::Chain;
 use alloc::string::String;
@@ -23,12 +22,6 @@ pub(crate) struct ReplicaEnv<'a> {
     pub(crate) servers: u32,
     pub(crate) incarnation: u64,
     pub(crate) now: Instant,
-    /// The version of the format of records and messages that all servers of the grid support.
-    pub(crate) format: Format,
-    /// Whether all replicas of the group support format 1. From that format on, a group's epoch,
-    /// which identifies its history, encodes the number from which lock tokens, lease ids and
-    /// revisions count. Older releases ignore that number, and would hand out different ids.
-    pub(crate) replicas_are_current: bool,
     pub(crate) observes: bool,
     /// How many times the group is known to have restarted empty. Replicas ignore messages from
     /// older generations. Always 0 for a durable group.

@@ -24,8 +24,7 @@ pub(crate) enum ToReplica {
         slot: u64,
         offset: u64,
     },
-    /// The sender will fetch no more of the snapshot of `slot`. Needs version 2 of the servers'
-    /// message format.
+    /// The sender will fetch no more of the snapshot of `slot`.
     DeclineSnapshot {
         slot: u64,
     },

@@ -12,7 +12,7 @@ pub(super) fn new_epoch(env: &ReplicaEnv<'_>) -> u64 {
     // The epoch differs between groups too: a bucket whose state was lost may begin again in
     // another one.
     let unique = env.incarnation + env.generation + (env.scope.group.id >> 40);
-    if !env.replicas_are_current || env.scope.agent.kind.counts_ids_from_zero {
+    if env.scope.agent.kind.counts_ids_from_zero {
         return unique;
     }
     let uptime = env.now.as_micros().wrapping_mul(1_000);
@@ -22,10 +22,7 @@ pub(super) fn new_epoch(env: &ReplicaEnv<'_>) -> u64 {
         tagged(mix(unique, uptime))
     };
     // Event numbers derive from the epoch, which must show whether a state replaces an earlier one.
-    if env.format.has_successor_epochs()
-        && env.scope.agent.kind.is_entity_type()
-        && may_replace_state(env)
-    {
+    if env.scope.agent.kind.is_entity_type() && may_replace_state(env) {
         succeeding(epoch)
     } else {
         epoch

@@ -179,7 +179,7 @@ impl Replica {
     /// Entities' queries see the leader's clock, of which a crash loses what is not in the log. So
     /// that what has expired stays so, the log follows the clock while queries come.
     pub(super) fn log_time_for_queries(&mut self, env: ReplicaEnv<'_>) {
-        if env.format.has_query_clock() && self.leads() && env.scope.agent.kind.is_entity_type() {
+        if self.leads() && env.scope.agent.kind.is_entity_type() {
             self.proposals.refresh_time(env.now);
         }
     }
@@ -220,9 +220,7 @@ impl Replica {
             return self.decline_queries(env, outputs);
         }
         self.wake_watches(now);
-        if env.format.has_watch_progress()
-            && let Some((revision, watchers)) = self.queries.watches.take_progress(now)
-        {
+        if let Some((revision, watchers)) = self.queries.watches.take_progress(now) {
             for watcher in watchers {
                 respond(env, watcher.id, QueryResult::Progress { revision }, outputs);
             }
@@ -367,11 +365,7 @@ impl Replica {
                 deployed,
             } => self.state.find(env.scope, &request, &after, deployed),
             Query::Entity { bucket, command } if self.state.holds(env.scope, bucket) => {
-                let leader_time = if env.format.has_query_clock() {
-                    self.queries.leader_time
-                } else {
-                    0
-                };
+                let leader_time = self.queries.leader_time;
                 let observation =
                     self.state
                         .sight(&env.scope.agent.kind, bucket, &command, leader_time);

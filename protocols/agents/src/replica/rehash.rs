@@ -60,8 +60,7 @@ impl Replica {
     /// Returns whether to drop a message because a key migration is running or about to start. Its
     /// sender will retransmit it.
     pub(super) fn defers(&self, env: ReplicaEnv<'_>, message: &AgentMessage<'_>) -> bool {
-        let is_imminent = env.format.has_canonical_keys()
-            && self.state.rehash == Rehash::Verbatim
+        let is_imminent = self.state.rehash == Rehash::Verbatim
             && self.state.has_begun()
             && env.scope.agent.is_sharded_store();
         is_imminent || self.state.defers(env.scope, message)

@@ -140,10 +140,7 @@ impl Replica {
             Some((before, repairs)) if leader == Some(*before) => repairs.repeat(env.now),
             backoff => *backoff = leader.map(|leader| (leader, Attempt::first(env.now))),
         }
-        for peer in self
-            .peers_up(env.scope.group)
-            .filter(|_| env.format.has_replica_repair())
-        {
+        for peer in self.peers_up(env.scope.group) {
             send(env, peer, &ToReplica::Resumed, outputs);
         }
         env.warn(
@@ -162,7 +159,7 @@ impl Replica {
     /// Asks the leader for a snapshot, or else one running peer after the other. Called on every
     /// tick.
     pub(super) fn request_repair(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
-        let Some(mut repair) = self.repair.take_if(|_| env.format.has_replica_repair()) else {
+        let Some(mut repair) = self.repair.take() else {
             return;
         };
         if repair.announced_at.is_none() {
@@ -264,7 +261,7 @@ impl Replica {
             .announced_at
             .is_some_and(|at| env.now >= at + ANNOUNCEMENT_TIME);
         let is_unrepairable = is_announced && self.stops.peers.len() >= peers;
-        if env.format.has_replica_repair() && peers > 0 && !is_unrepairable {
+        if peers > 0 && !is_unrepairable {
             return None;
         }
         let name = &env.scope.agent.name;

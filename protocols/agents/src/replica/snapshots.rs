@@ -3,7 +3,7 @@
 //! downloads.
 
 use super::restoring::{Header, Restoring};
-use super::transfer::{Snapshot, Source, TransferLimits};
+use super::transfer::{Snapshot, TransferLimits};
 use super::{Log, Outputs, Replica, ReplicaEnv, ToStore, encode};
 use crate::codec::Write;
 use crate::consensus_codec::members;
@@ -36,11 +36,6 @@ pub(super) struct Snapshots {
 }
 
 impl ReplicaEnv<'_> {
-    /// Returns whether all servers can read a snapshot that is a stream.
-    pub(super) fn streams(&self) -> bool {
-        self.format.has_streamed_snapshots()
-    }
-
     /// Returns how many bytes of a stream answer one request. A snapshot that fits into one answer
     /// needs no permit, so that a small agent never waits for a large one.
     pub(super) fn answer_size(&self) -> usize {
@@ -216,23 +211,17 @@ impl Replica {
     }
 
     /// Starts a snapshot of the current state, headed by the next slot to apply and the voters.
-    pub(super) fn snapshot(&mut self, env: ReplicaEnv<'_>) -> Snapshot {
+    pub(super) fn snapshot(&mut self) -> Snapshot {
         let mut head = Vec::new();
         head.number(self.next);
         let memberships = self
             .consensus()
             .map(|consensus| members(consensus.group().memberships()));
         head.bytes(memberships.unwrap_or_default().as_bytes());
-        let writer = self.state.writer(head);
-        let source = if env.streams() {
-            Source::Stream(writer.into_stream())
-        } else {
-            Source::Whole(writer)
-        };
         Snapshot {
             slot: self.next,
             offset: 0,
-            source,
+            writer: self.state.writer(head).into_stream(),
         }
     }
 
@@ -342,7 +331,7 @@ impl Replica {
         self.record(env, outputs);
         self.open_checkpoint(env, self.next, outputs);
         self.snapshots.last_begun = self.next;
-        self.snapshots.checkpoint = Some(self.snapshot(env));
+        self.snapshots.checkpoint = Some(self.snapshot());
         self.continue_checkpoint(env, outputs);
     }
 

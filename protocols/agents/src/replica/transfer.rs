@@ -7,7 +7,7 @@
 //! repair of a diverged replica counts only at the sender. The sender keeps the writes that arrive
 //! meanwhile, up to the state's size plus 16 MiB. A transfer starts over if its link closes.
 
-use crate::state::{Garbage, StreamWriter, Writer};
+use crate::state::{Garbage, StreamWriter};
 use alloc::vec::Vec;
 use chatroom_machine::Duration;
 use chatroom_replica::transfer::{MAX_TRANSFERS, Semaphore};
@@ -37,39 +37,19 @@ pub(super) struct Snapshot {
     pub(super) slot: u64,
     /// How many bytes were handed out.
     pub(super) offset: usize,
-    pub(super) source: Source,
-}
-
-#[derive(Debug)]
-pub(super) enum Source {
-    /// Serializes all of the snapshot into memory first, for clusters in which some server can't
-    /// read a stream.
-    Whole(Writer),
-    Stream(StreamWriter),
+    pub(super) writer: StreamWriter,
 }
 
 impl Snapshot {
-    /// Does about `size` bytes of work. Returns the next bytes, if any are ready, and whether they
-    /// are the last.
+    /// Returns the next `size` bytes, or fewer at the end, and whether they are the last.
     pub(super) fn next_chunk(&mut self, size: usize, garbage: &mut Garbage) -> (Vec<u8>, bool) {
-        let (chunk, is_last) = match &mut self.source {
-            Source::Whole(writer) => writer.write(size).map_or((Vec::new(), false), |whole| {
-                let rest = &whole[self.offset..];
-                (rest[..size.min(rest.len())].to_vec(), rest.len() <= size)
-            }),
-            Source::Stream(writer) => {
-                let part = writer.next_part(size);
-                garbage.append(&mut writer.garbage);
-                (part, writer.is_done())
-            }
-        };
+        let chunk = self.writer.next_part(size);
+        garbage.append(&mut self.writer.garbage);
         self.offset += chunk.len();
-        (chunk, is_last)
+        (chunk, self.writer.is_done())
     }
 
     pub(super) fn discard(self, garbage: &mut Garbage) {
-        if let Source::Stream(writer) = self.source {
-            writer.discard(garbage);
-        }
+        self.writer.discard(garbage);
     }
 }

@@ -1,11 +1,10 @@
 //! The built-in types in groups of one replica, on a network that loses and reorders. Unlike the
-//! simulator, these tests choose when each group changes its format.
+//! simulator, these tests choose when each group switches from the oldest rules to the latest.
 
 use super::{Outputs, Replica, ReplicaEnv};
 use crate::agent::{Address, Origin};
 use crate::directory::Directory;
 use crate::envelope::{Content, Envelope};
-use crate::format::Format;
 use crate::keys::mix;
 use crate::message::{AgentMessage, Endpoint, Entry, Position};
 use crate::state::{Rehash, Scope, State};
@@ -82,18 +81,24 @@ fn relayed_store(shards: u32) -> [AgentSpec; 2] {
     ]
 }
 
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Leader {
+    /// Stands for the release that has written a log with the oldest rules.
+    Old,
+    New,
+}
+
 struct Grid {
     directory: Directory,
     replicas: Vec<Replica>,
-    /// The format that the server of each group knows.
-    formats: Vec<Format>,
+    leaders: Vec<Leader>,
     outputs: Outputs,
     now: Instant,
     requests: u64,
     random: u64,
 }
 
-fn env(directory: &Directory, group: usize, now: Instant, format: Format) -> ReplicaEnv<'_> {
+fn env(directory: &Directory, group: usize, now: Instant) -> ReplicaEnv<'_> {
     ReplicaEnv {
         scope: Scope::new(directory, group),
         group,
@@ -101,8 +106,6 @@ fn env(directory: &Directory, group: usize, now: Instant, format: Format) -> Rep
         servers: 1,
         incarnation: 1_800_000_000_000_000_000,
         now,
-        format,
-        replicas_are_current: format.has_epoch_based_ids(),
         observes: false,
         generation: 0,
         kept: 1 << 18,
@@ -120,29 +123,49 @@ fn env(directory: &Directory, group: usize, now: Instant, format: Format) -> Rep
     }
 }
 
+/// Logs a message at once, where a new leader would wait for the key migration.
+fn receive_as_old(
+    replica: &mut Replica,
+    env: ReplicaEnv<'_>,
+    entry: Vec<u8>,
+    outputs: &mut Outputs,
+) {
+    let Some(Entry::Message(message)) = Entry::read(&mut &*entry) else {
+        return replica.receive(env, entry, outputs);
+    };
+    if message.from.is_agent() {
+        replica.send_ack(
+            env,
+            (message.bucket, message.from, message.at.epoch),
+            outputs,
+        );
+    }
+    replica.proposals.push(entry);
+}
+
 impl Grid {
-    fn new(agents: &[AgentSpec], format: Format) -> Self {
+    fn new(agents: &[AgentSpec], leader: Leader) -> Self {
         let mut grid = Self {
             directory: Directory::default(),
             replicas: Vec::new(),
-            formats: Vec::new(),
+            leaders: Vec::new(),
             outputs: Outputs::default(),
             now: Instant::ZERO,
             requests: 0,
             random: 0,
         };
-        grid.install(Table::of(&composition(agents), 1), format);
+        grid.install(Table::of(&composition(agents), 1), leader);
         grid
     }
 
-    /// Installs a version of the cluster metadata. New groups must come last in it, and start in
-    /// `format`.
-    fn install(&mut self, table: Table, format: Format) {
+    /// Installs a version of the cluster metadata. New groups must come last in it, and start with
+    /// `leader`.
+    fn install(&mut self, table: Table, leader: Leader) {
         self.directory = Directory::new(table.into(), &composition(&[]).types).unwrap();
-        self.formats.resize(self.directory.groups.len(), format);
-        for group in self.replicas.len()..self.formats.len() {
+        self.leaders.resize(self.directory.groups.len(), leader);
+        for group in self.replicas.len()..self.leaders.len() {
             self.replicas.push(Replica::new(
-                env(&self.directory, group, self.now, format),
+                env(&self.directory, group, self.now),
                 false,
                 TICK,
             ));
@@ -150,7 +173,7 @@ impl Grid {
         }
     }
 
-    fn reshard(&mut self, shards: u32, format: Format) {
+    fn reshard(&mut self, shards: u32, leader: Leader) {
         let mut table = self
             .directory
             .table
@@ -158,7 +181,7 @@ impl Grid {
             .unwrap()
             .advance();
         table.agents.truncate(2);
-        self.install(table, format);
+        self.install(table, leader);
     }
 
     fn choose(&mut self, limit: usize) -> usize {
@@ -167,16 +190,20 @@ impl Grid {
     }
 
     fn with(&mut self, group: usize, act: impl FnOnce(&mut Replica, ReplicaEnv<'_>, &mut Outputs)) {
-        let env = env(&self.directory, group, self.now, self.formats[group]);
-        act(&mut self.replicas[group], env, &mut self.outputs);
-        self.replicas[group].run(env, &mut self.outputs);
+        let env = env(&self.directory, group, self.now);
+        let replica = &mut self.replicas[group];
+        let withholds_rules = self.leaders[group] == Leader::Old;
+        replica.proposals.has_proposed_rules = withholds_rules;
+        act(replica, env, &mut self.outputs);
+        // `act` may have replaced the replica.
+        replica.proposals.has_proposed_rules = withholds_rules;
+        replica.run(env, &mut self.outputs);
     }
 
     /// Replaces a replica by one that has only its snapshot.
     fn restart(&mut self, group: usize) {
         self.with(group, |replica, env, _| {
-            let mut writer = replica.state.writer(Vec::new());
-            let snapshot = writer.write(usize::MAX).unwrap();
+            let snapshot = &replica.state.writer(Vec::new()).into_bytes();
             *replica = Replica::new(env, false, TICK);
             replica.state = State::reader(env.scope, snapshot)
                 .unwrap()
@@ -211,9 +238,11 @@ impl Grid {
         let Some(group) = receiver else {
             return;
         };
-        // A server announces its format before it sends anything in it.
-        self.formats[group] = *self.formats.iter().max().unwrap();
+        // No old server runs beside a new one.
+        self.leaders[group] = *self.leaders.iter().max().unwrap();
+        let is_old = self.leaders[group] == Leader::Old;
         self.with(group, |replica, env, outputs| match (content, to) {
+            (Content::Entry(entry), _) if is_old => receive_as_old(replica, env, entry, outputs),
             (Content::Entry(entry), _) => replica.receive(env, entry, outputs),
             (Content::Ack { by, at }, Endpoint::Agent(address)) => {
                 replica.handle_ack(env.now, address.bucket, by, at)
@@ -256,7 +285,7 @@ impl Grid {
         }
     }
 
-    /// Sends a client's request, addressed in the latest format, until it has a reply.
+    /// Sends a client's request, addressed by the latest rules, until it has a reply.
     fn ask(&mut self, agent: &str, message: &str) -> String {
         let agent = self.directory.find(agent).unwrap();
         let address = self.directory.address(agent, message.as_bytes()).unwrap();
@@ -320,7 +349,7 @@ impl Grid {
 #[test]
 fn keys_migrate_through_restarts_and_resharding() {
     for seed in 0..16 {
-        let mut grid = Grid::new(&relayed_store(3), Format::V0);
+        let mut grid = Grid::new(&relayed_store(3), Leader::Old);
         grid.random = seed;
         let mut writes: Vec<_> = (0..12).map(|key| format!("put k%2F{key} {key}")).collect();
         writes.extend(
@@ -342,13 +371,13 @@ fn keys_migrate_through_restarts_and_resharding() {
         let upgrade_at = 4 + grid.choose(4);
         for count in 0..24 {
             if count == upgrade_at {
-                let group = grid.choose(grid.formats.len());
-                grid.formats[group] = Format::V1;
+                let group = grid.choose(grid.leaders.len());
+                grid.leaders[group] = Leader::New;
             }
             if count == reshard_at {
-                let format = *grid.formats.iter().max().unwrap();
-                grid.formats.fill(format);
-                grid.reshard(shards, format);
+                let leader = *grid.leaders.iter().max().unwrap();
+                grid.leaders.fill(leader);
+                grid.reshard(shards, leader);
             }
             // Each succeeds only if it follows the one before, exactly once.
             grid.ask("relay", &format!("cas n%2F {count} {}", count + 1));
@@ -379,9 +408,9 @@ fn keys_migrate_through_restarts_and_resharding() {
 
 #[test]
 fn no_request_overtakes_one_that_is_forwarded() {
-    let mut grid = Grid::new(&relayed_store(2), Format::V0);
+    let mut grid = Grid::new(&relayed_store(2), Leader::Old);
     grid.ask("relay", "put n%2F first");
-    grid.formats.fill(Format::V1);
+    grid.leaders.fill(Leader::New);
     grid.ask("relay", "put n%2F second");
     let is_forwarded = |envelope: &mut Envelope| {
         let Content::Entry(entry) = &envelope.content else {
@@ -402,7 +431,7 @@ fn no_request_overtakes_one_that_is_forwarded() {
 
 #[test]
 fn colliding_values_are_kept_listed_and_logged() {
-    let mut grid = Grid::new(&relayed_store(4), Format::V0);
+    let mut grid = Grid::new(&relayed_store(4), Leader::Old);
     for write in [
         "put a/b kept",
         "put a%2fb one",
@@ -412,7 +441,7 @@ fn colliding_values_are_kept_listed_and_logged() {
         grid.ask("relay", write);
     }
     grid.settle();
-    grid.formats.fill(Format::V1);
+    grid.leaders.fill(Leader::New);
     assert_eq!(grid.ask("kv", "get a%2Fb"), "value kept");
     grid.settle();
     assert_eq!(grid.ask("kv", "get a/b.conflict-1"), "value own");
@@ -431,7 +460,7 @@ fn colliding_values_are_kept_listed_and_logged() {
 
 #[test]
 fn a_new_store_has_one_bucket_for_all_spellings_without_a_migration() {
-    let mut grid = Grid::new(&relayed_store(4), Format::V1);
+    let mut grid = Grid::new(&relayed_store(4), Leader::New);
     assert!(
         grid.replicas[1..]
             .iter()
@@ -448,7 +477,7 @@ fn a_new_store_has_one_bucket_for_all_spellings_without_a_migration() {
 #[test]
 fn expired_locks_are_freed_without_another_request() {
     for shards in [None, Some(1)] {
-        let mut grid = Grid::new(&[spec("locks", shards)], Format::V1);
+        let mut grid = Grid::new(&[spec("locks", shards)], Leader::New);
         for name in 0..50 {
             grid.ask("locks", &format!("lock {name} {}", 10 * name));
         }
@@ -469,7 +498,7 @@ fn expired_locks_are_freed_without_another_request() {
 
 #[test]
 fn a_new_history_refuses_the_ids_of_the_last() {
-    let mut grid = Grid::new(&[spec("locks", Some(2)), spec("kv", None)], Format::V1);
+    let mut grid = Grid::new(&[spec("locks", Some(2)), spec("kv", None)], Leader::New);
     let requests = [
         ("locks", "lock a 9000"),
         ("kv", "lease 9000"),
@@ -491,16 +520,41 @@ fn a_new_history_refuses_the_ids_of_the_last() {
 }
 
 #[test]
-fn ids_count_from_zero_beside_replicas_of_an_earlier_release() {
-    let mut grid = Grid::new(&[spec("locks", None)], Format::V0);
+fn an_old_log_answers_no_reads_until_it_has_the_latest_rules() {
+    let mut grid = Grid::new(&[spec("kv", None)], Leader::Old);
+    assert_eq!(grid.ask("kv", "put a 1"), "ok");
+    let read = |grid: &mut Grid| {
+        let scope = Scope::new(&grid.directory, 0);
+        let state = &mut grid.replicas[0].state;
+        let reply = state.peek(scope, 0, b"get a").map(|(reply, _)| reply);
+        (state.takes_queries(), reply)
+    };
+    assert_eq!(read(&mut grid), (false, None));
+    grid.leaders.fill(Leader::New);
+    grid.step(false);
+    assert_eq!(read(&mut grid), (true, Some(b"value 1".into())));
+}
+
+#[test]
+fn the_first_request_to_an_old_log_gets_the_latest_rules() {
+    let mut grid = Grid::new(&[spec("kv", None)], Leader::Old);
+    assert!(grid.ask("kv", "ttl 9000 a 1").starts_with("error "));
+    grid.leaders.fill(Leader::New);
+    assert_eq!(grid.ask("kv", "ttl 9000 a 1"), "ok");
+}
+
+#[test]
+fn ids_go_on_counting_from_zero_in_an_epoch_without_a_first_id() {
+    let mut grid = Grid::new(&[spec("locks", None)], Leader::Old);
+    grid.replicas[0].state.epoch = 7;
     assert_eq!(grid.ask("locks", "lock a 1"), "token 0");
-    grid.formats.fill(Format::V1);
+    grid.leaders.fill(Leader::New);
     assert_eq!(grid.ask("locks", "lock b 1"), "token 1");
 }
 
 #[test]
 fn turn_ids_differ_between_buckets_and_histories() {
-    let mut grid = Grid::new(&[spec("relay", Some(2))], Format::V1);
+    let mut grid = Grid::new(&[spec("relay", Some(2))], Leader::New);
     let mut ids = BTreeSet::new();
     for _ in 0..2 {
         ids.extend(["id a", "id a", "id b", "id c"].map(|request| grid.ask("relay", request)));

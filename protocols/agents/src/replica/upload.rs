@@ -1,14 +1,14 @@
 //! Sends snapshots to peers that need slots which the log no longer has.
 //!
 //! Each request of the peer gets an answer: some chunks, then a `Tip`, the message that ends a
-//! catch-up response. A snapshot in the stream format is serialized only as far as it is sent. No
-//! chunk is lost while the replicas stay connected, so a stream's chunks are neither kept nor
-//! repeated. The log after the snapshot is kept until the peer has fetched that too; otherwise a
-//! group under constant writes would send one snapshot after the other.
+//! catch-up response. A snapshot is serialized only as far as it is sent. No chunk is lost while
+//! the replicas stay connected, so chunks are neither kept nor repeated. The log after the snapshot
+//! is kept until the peer has fetched that too; otherwise a group under constant writes would send
+//! one snapshot after the other.
 //!
 //! A large upload needs a permit (see `transfer.rs`).
 
-use super::transfer::{Snapshot, Source, TRANSFER_TIMEOUT};
+use super::transfer::{Snapshot, TRANSFER_TIMEOUT};
 use super::{Outputs, Replica, ReplicaEnv, ToReplica, ToStore, encode, send};
 use crate::codec::{CHUNK_SIZE, Write};
 use crate::state::{Garbage, SNAPSHOT_PANICKED};
@@ -177,14 +177,13 @@ impl Replica {
 
     fn start_upload(&mut self, env: ReplicaEnv<'_>) -> Option<Active> {
         let estimate = self.snapshot_size();
-        // Earlier releases can't decline a snapshot, so its permit would stay taken.
-        let permit = if env.streams() && estimate > env.answer_size() {
+        let permit = if estimate > env.answer_size() {
             Some(self.snapshots.limits.uploads.try_acquire()?)
         } else {
             None
         };
         Some(Active {
-            snapshot: self.snapshot(env),
+            snapshot: self.snapshot(),
             is_ready: false,
             needs_record: self.is_stored && self.has_stopped_peer(env.scope.group),
             estimate,
@@ -211,19 +210,6 @@ impl Replica {
                 let note = ToStore::Note(encode(&Record::Decided(self.next)));
                 outputs.records.push((env.group, note));
                 continue;
-            }
-            if let Source::Whole(writer) = &mut active.snapshot.source {
-                match env
-                    .scope
-                    .call("snapshot", || writer.write(env.chunk_size).is_some())
-                {
-                    Some(true) => {}
-                    Some(false) => continue,
-                    None => {
-                        self.uploads.cancel_all(&mut self.garbage);
-                        return env.warn(SNAPSHOT_PANICKED, outputs);
-                    }
-                }
             }
             active.is_ready = true;
             // Queue the first request behind the link's flow control, since many groups may be
@@ -257,40 +243,29 @@ impl Replica {
         let snapshot = &mut active.snapshot;
         let expires = env.now + TRANSFER_TIMEOUT;
         let slot = snapshot.slot;
-        let mut start = snapshot.offset;
+        let start = snapshot.offset;
         active.expires = expires;
-        let (bytes, length) = if let Source::Whole(writer) = &snapshot.source {
-            let whole = writer.whole().unwrap_or_default();
-            let range = wanted.answer(slot, whole.len());
-            start = range.start;
-            snapshot.offset = range.end;
-            (whole[range].to_vec(), whole.len())
-        } else if start == 0 || (wanted.slot, wanted.offset) == (slot, start as u64) {
-            let is_offer = start == 0 && active.permit.is_some();
-            let size = if is_offer {
-                OFFER_SIZE
-            } else {
-                env.answer_size()
-            };
-            let Some((bytes, is_last)) = env
-                .scope
-                .call("snapshot", || snapshot.next_chunk(size, &mut self.garbage))
-            else {
-                self.uploads.cancel_all(&mut self.garbage);
-                return env.warn(SNAPSHOT_PANICKED, outputs);
-            };
-            let end = snapshot.offset;
-            (
-                bytes,
-                if is_last {
-                    end
-                } else {
-                    active.estimate.max(end + 1)
-                },
-            )
-        } else {
+        if start > 0 && (wanted.slot, wanted.offset) != (slot, start as u64) {
             // A repeated request, whose answer is on its way.
             return;
+        }
+        let is_offer = start == 0 && active.permit.is_some();
+        let size = if is_offer {
+            OFFER_SIZE
+        } else {
+            env.answer_size()
+        };
+        let Some((bytes, is_last)) = env
+            .scope
+            .call("snapshot", || snapshot.next_chunk(size, &mut self.garbage))
+        else {
+            self.uploads.cancel_all(&mut self.garbage);
+            return env.warn(SNAPSHOT_PANICKED, outputs);
+        };
+        let length = if is_last {
+            snapshot.offset
+        } else {
+            active.estimate.max(snapshot.offset + 1)
         };
         for (offset, bytes) in (start as u64..)
             .step_by(CHUNK_SIZE)
@@ -304,7 +279,7 @@ impl Replica {
             };
             send(env, peer, &chunk, outputs);
         }
-        if start + bytes.len() == length {
+        if is_last {
             // A peer that is up to date with the snapshot will ask for no slots.
             let needed_from = if slot < self.next { slot } else { u64::MAX };
             self.uploads.0.insert(

@@ -1,8 +1,4 @@
-//! Keeps a connection's requests in order when one of them takes two steps.
-//!
-//! While a sharded store migrates to another way of hashing, a request may be forwarded from its
-//! key's old bucket to the new one, and later requests could overtake it. So such a request must be
-//! the only one in flight on its connection.
+//! Keeps a connection's requests in order while the id of its session is verified.
 //!
 //! One bucket of an agent issues the ids of client sessions, and other shards can't tell whether an
 //! id was ever issued. So a request with an id that is new to this server waits until the issuing
@@ -40,20 +36,6 @@ impl Barrier {
 }
 
 impl RequestTracker {
-    /// Keeps a client's later requests from overtaking this one. Returns whether it may be
-    /// submitted now. Otherwise [`lift_barrier`](Self::lift_barrier) returns it.
-    pub(crate) fn set_barrier(&mut self, conn: Conn, request: &Request<'_>) -> bool {
-        self.throttle(conn);
-        let client = self.client(conn);
-        let must_wait = client.pipeline.has_in_flight();
-        let held = must_wait.then(|| request.clone().into_owned());
-        client.barrier = Some(Barrier {
-            held,
-            verification: None,
-        });
-        !must_wait
-    }
-
     /// Holds `request` back until its session's id is verified. `verification` is the number of the
     /// request that asks for that.
     pub(crate) fn await_verification(

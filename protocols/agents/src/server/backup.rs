@@ -129,7 +129,7 @@ impl Backups {
         if let Some(why) = cx.refusal(client, Role::Admin, input) {
             return Err((ErrorCode::Forbidden, why));
         }
-        let request = Request::parse(input, server.groups.format);
+        let request = Request::parse(input);
         let Some(request) = request.filter(|_| cx.is_framed(client)) else {
             let why = format!(
                 "{}: expected a frame as `chatroom backup` and `chatroom restore` send it",
@@ -242,13 +242,6 @@ impl Backups {
     ) -> Progress {
         let round = &mut self.round;
         let progress = match (&mut *work, request) {
-            (None, Request::Backup { is_alone: false } | Request::Begin { .. })
-                if !server.groups.format.has_backups() =>
-            {
-                let why =
-                    "not every server supports backups yet: start all servers with this release";
-                Err((ErrorCode::Unavailable, why.into()))
-            }
             (None, Request::Backup { is_alone }) => {
                 let save = Save::begin(cx, server.groups, server.peers, round, *is_alone);
                 *work = Some(Work::Save(save));
@@ -303,7 +296,7 @@ impl Backups {
                 )
             };
             let callee = open.server.or_else(leader);
-            match callee.filter(|callee| can_call(cx, server.groups, server.peers, *callee)) {
+            match callee.filter(|callee| can_call(server.groups, server.peers, *callee)) {
                 Some(callee) => self.send_call(cx, server, callee, number, open.group, &open.call),
                 None => self.send_outcome(
                     cx,
@@ -322,7 +315,7 @@ impl Backups {
     fn close_calls(&mut self, cx: &mut Cx<'_>, server: &mut Server<'_>) {
         self.round.abandon();
         for callee in server.peers.ids() {
-            if can_call(cx, server.groups, server.peers, callee) {
+            if can_call(server.groups, server.peers, callee) {
                 self.send_call(cx, server, callee, 0, 0, &Call::Close.to_bytes());
             }
         }

@@ -10,7 +10,6 @@
 use super::groups::{Groups, SLOW_DISK};
 use super::peers::Peers;
 use crate::event::Cx;
-use crate::format::Format;
 use crate::frame::Item;
 use crate::keys::GroupId;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -99,8 +98,8 @@ impl Balancer {
             let offered = before[own] - counts[own];
             let voters = group.voters.iter().map(|id| *id as usize);
             let lighter = voters.filter(|peer| {
-                counts[*peer] + 2 <= counts[own]
-                    && Format::supported_by(cx.version_of(*peer as u32)).has_leader_balancing()
+                let id = *peer as u32;
+                counts[*peer] + 2 <= counts[own] && peers.is_linked(id) && peers[id].hello.is_some()
             });
             if lighter.clone().next().is_some() {
                 self.schedule(now);

@@ -6,7 +6,6 @@
 
 mod queries;
 mod reads;
-mod rehash;
 mod requests;
 mod timeouts;
 

@@ -106,8 +106,7 @@ impl Agents {
         }
     }
 
-    /// Handles a request that was held back until its client's earlier requests were handled, or
-    /// until its session's id was verified.
+    /// Handles a request that was held back until its session's id was verified.
     fn resume_request(&mut self, cx: &mut Cx<'_>, client: Conn, request: Request<'_>) {
         if let Some(agent) = self.require_agent(cx, client)
             && let Err((code, why)) = self.clients().route_request(cx, client, agent, request)
@@ -134,7 +133,7 @@ impl Agents {
         let agent = self.groups.directory.find(name);
         if agent.is_none() {
             let is_empty = self.groups.directory.table.wanted().next().is_none();
-            let why = if is_empty && self.groups.format.reports_empty_grid() {
+            let why = if is_empty {
                 "the grid has no agents or entity types yet"
             } else {
                 "the agent that was chosen last does not exist"
@@ -179,10 +178,7 @@ impl Agents {
                 self.prepare(client).map(|next| {
                     let table = &self.groups.directory.table;
                     let steps = next.steps(table, &self.groups);
-                    let steps: String = steps
-                        .iter()
-                        .map(|step| step.encode(is_typed, self.groups.format))
-                        .collect();
+                    let steps: String = steps.iter().map(|step| step.encode(is_typed)).collect();
                     format!("plan {}{steps}", table.version)
                 })
             }

@@ -6,7 +6,6 @@ use crate::agent::BucketAddress;
 use crate::directory::Directory;
 use crate::entity_host::Server;
 use crate::event::Cx;
-use crate::format::Format;
 use crate::frame::Item;
 use crate::keys::GroupId;
 use crate::message::Endpoint;
@@ -27,10 +26,6 @@ impl Server for Clients<'_> {
 
     fn incarnation(&self) -> u64 {
         self.groups.setup.incarnation
-    }
-
-    fn format(&self) -> Format {
-        self.groups.format
     }
 
     fn runs_agents(&self) -> bool {
@@ -126,7 +121,5 @@ impl Server for Clients<'_> {
 
 /// Tells a peer the groups of entities whose calls this server can run.
 pub(super) fn send_runnable(cx: &mut Cx<'_>, peers: &mut Peers, peer: u32, groups: &[GroupId]) {
-    if peers[peer].is_up && peers.format_of(cx, peer).has_entities() {
-        peers.push(cx, peer, &Item::Runnable(groups.into()));
-    }
+    peers.push(cx, peer, &Item::Runnable(groups.into()));
 }

@@ -20,7 +20,6 @@ use crate::bounds::Bounds;
 use crate::directory::Directory;
 use crate::envelope::Envelope;
 use crate::event::Cx;
-use crate::format::Format;
 use crate::journal::Owner;
 use crate::keys::{GroupId, mix};
 use crate::message::Endpoint;
@@ -49,8 +48,6 @@ const SHUTDOWN_STEP: usize = 2 << 20;
 #[derive(Debug)]
 pub(super) struct Groups {
     pub(super) setup: Arc<Setup>,
-    /// The version of the format of records and messages that all servers support.
-    pub(super) format: Format,
     pub(super) directory: Arc<Directory>,
     pub(super) disk: OwnDisk,
     /// Whether the server is handing over its work, in order to exit.
@@ -96,7 +93,6 @@ impl Groups {
         let count = directory.groups.len();
         Self {
             setup,
-            format: Format::V0,
             directory,
             disk: OwnDisk::default(),
             is_stopping: false,
@@ -154,15 +150,6 @@ impl Groups {
         group: usize,
     ) -> ReplicaEnv<'a> {
         ReplicaEnv {
-            // Without a disk or replicated cluster metadata, a group never moves, and needs all its
-            // replicas to bootstrap. So only the releases of its own servers matter.
-            replicas_are_current: self.format.has_epoch_based_ids()
-                || (self.setup.is_ephemeral
-                    || !directory.agent_of(group).durable
-                    || directory.register.is_none())
-                    && directory.group(group).hosts().all(|host| {
-                        host == self.setup.id || peers.format_of(cx, host).has_epoch_based_ids()
-                    }),
             observes: trace::observes(cx),
             generation: self.replicas[group]
                 .as_ref()
@@ -195,8 +182,6 @@ impl Groups {
             servers: peers.count(),
             incarnation: self.setup.incarnation,
             now,
-            format: self.format,
-            replicas_are_current: false,
             observes: false,
             generation: 0,
             chunk_size: usize::MAX,

@@ -5,7 +5,7 @@ use super::clients::EXTRA_ANSWER;
 use super::{Agents, balance};
 use crate::codec::Read;
 use crate::envelope::Content;
-use crate::event::Cx;
+use crate::event::{AgentsEvent, Cx};
 use crate::frame::Item;
 use crate::keys::GroupId;
 use crate::message::Endpoint;
@@ -24,10 +24,17 @@ impl Agents {
         peer: u32,
         mut frame: &[u8],
     ) -> Option<()> {
-        let is_valid = self.exclude_if_outdated(cx, peer)
-            || self.handle_frame(cx, peer, &mut frame).is_some()
-            // A later release puts what it adds at the end of a frame.
-            || self.peers.version_of(cx, peer) > Self::VERSION;
+        let version = self.peers.version_of(cx, peer);
+        if version < Self::VERSION {
+            // The link stays open, or the peer would reconnect and be reported again and again.
+            if self.peers[peer].is_up {
+                self.end_session(cx, peer);
+                cx.emit(AgentsEvent::EarlierRelease { peer });
+            }
+            return Some(());
+        }
+        // A later release puts what it adds at the end of a frame.
+        let is_valid = self.handle_frame(cx, peer, &mut frame).is_some() || version > Self::VERSION;
         is_valid.then_some(())
     }
 
@@ -70,7 +77,7 @@ impl Agents {
                         outcome,
                     );
                 }
-                Item::Format(format) => self.adopt_format(cx, format),
+                Item::Format(_) => {}
                 Item::Scrub(id) => self.scrubber.handle_peer(cx, &mut self.peers, peer, id),
                 Item::Scrubbed(id) => self.scrubber.confirm(peer, id),
                 Item::Space(space) => session.space = Some(space),

@@ -121,8 +121,7 @@ impl Losses {
         group: GroupId,
         is_stranded: bool,
     ) {
-        // The item is neither stored nor passed on, so only its receiver must support it.
-        if peers[peer].is_up && peers.format_of(cx, peer).has_loss_recovery() {
+        if peers[peer].is_up {
             let version = groups.directory.table.version;
             peers.push(
                 cx,

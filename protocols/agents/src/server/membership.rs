@@ -104,11 +104,9 @@ impl Membership {
 
     /// Returns whether the metadata agent should have other voters, and all of them are running.
     fn can_improve_table_voters(&self, groups: &Groups, peers: &Peers) -> bool {
-        groups.format.has_elastic_membership()
-            && self
-                .better_table_voters
-                .as_ref()
-                .is_some_and(|voters| voters.iter().all(|id| groups.disk_of(peers, *id).is_some()))
+        self.better_table_voters
+            .as_ref()
+            .is_some_and(|voters| voters.iter().all(|id| groups.disk_of(peers, *id).is_some()))
             && !groups.setup.is_ephemeral
             && !peers.hellos().any(|(_, hello)| hello.is_ephemeral)
     }
@@ -138,7 +136,7 @@ impl Membership {
         started: Instant,
         now: Instant,
     ) -> Option<Table> {
-        if !groups.format.has_elastic_membership() || groups.directory.table.is_settled() {
+        if groups.directory.table.is_settled() {
             return None;
         }
         let is_absent = |peer: &Peer| {
@@ -176,14 +174,6 @@ pub(super) fn check_servers(
             // The server may be reloading its file right now.
             return Err((ErrorCode::Unavailable, why));
         }
-    }
-    // An earlier release may compute the next stage, and would place the replicas differently.
-    if !groups.format.has_elastic_membership()
-        && (next.servers().count() < next.zones.len()
-            || next.wanted().any(|spec| next.shared_zone(spec).is_some()))
-    {
-        let why = "no server can be removed, and no voters can share a zone, until all servers run this release";
-        return Err((ErrorCode::Rejected, why.into()));
     }
     Ok(())
 }

@@ -238,11 +238,6 @@ impl Planner<'_> {
                     "{name} can't be reset: expected an agent that has lost its state, with all its servers up"
                 ));
             }
-            if !self.groups.format.has_loss_recovery() {
-                return Err(format!(
-                    "{name} can't be reset until all servers run this release"
-                ));
-            }
         }
         for group in lost() {
             let table_entry = directory.table_entry(group);

@@ -144,7 +144,7 @@ impl Peers {
             sent.missing_mib == space.missing_mib && sent.allowance.is_close_to(space.allowance)
         };
         for peer in self.ids() {
-            if self[peer].hello.is_none() || !self.format_of(cx, peer).reports_disk_space() {
+            if self[peer].hello.is_none() {
                 continue;
             }
             self.reviews_space_at

@@ -147,10 +147,7 @@ impl Preload {
             return;
         };
         let directory = Arc::clone(&self.directory);
-        let env = ReplicaEnv {
-            format: self.recovery.format,
-            ..groups.offline_env(peers, Instant::ZERO, &directory, group)
-        };
+        let env = groups.offline_env(peers, Instant::ZERO, &directory, group);
         let new = (!self.replicas.contains_key(&owner)).then(|| groups.new_replica(env, true));
         let Some(recovered) = self
             .recovery

@@ -78,7 +78,7 @@ impl Agents {
         let has_grown = || {
             let told = self.groups.sizes.get(&id).copied().unwrap_or_default();
             self.groups.replicas[group].as_ref().is_some_and(|replica| {
-                replica.reported_size(env.scope, env.format).abs_diff(told) > told / 4 + SIZE_SLACK
+                replica.reported_size(env.scope).abs_diff(told) > told / 4 + SIZE_SLACK
             })
         };
         let led = before == Some(self.setup.id);

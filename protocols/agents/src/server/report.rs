@@ -47,7 +47,7 @@ impl Report<'_> {
     fn unsupervised_type(&self) -> Option<&str> {
         // A type that the deployed code lacks is missing on all servers at once, and they still
         // serve the other types.
-        if self.groups.format.tolerates_undeployed_types() && self.entities.has_own_supervisor() {
+        if self.entities.has_own_supervisor() {
             return None;
         }
         let mut agents = self

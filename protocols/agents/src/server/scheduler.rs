@@ -21,7 +21,6 @@ impl Agents {
     pub(super) fn process_pending(&mut self, cx: &mut Cx<'_>) {
         self.follow_file(cx);
         self.maintain_tunnels(cx);
-        self.negotiate_format(cx);
         if core::mem::take(&mut self.scrubber.has_new_request) {
             self.entities.forget_runs();
         }

@@ -192,7 +192,7 @@ impl Scrubber {
             self.done = self.requested;
             return;
         }
-        if !groups.format.has_scrubbing() || groups.is_stopping {
+        if groups.is_stopping {
             self.due_at = None;
             self.ticks_at = None;
             return;

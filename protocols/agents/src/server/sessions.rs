@@ -6,7 +6,7 @@ use super::entities::send_runnable;
 use super::peers::Arrival;
 use super::versions::report_done;
 use crate::event::{AgentsEvent, Cx};
-use crate::frame::{Hello, Item, Packet};
+use crate::frame::{Hello, Item, Packet, VERSION};
 use alloc::vec::Vec;
 
 impl Agents {
@@ -95,20 +95,13 @@ impl Agents {
             self.groups
                 .add_peers(&mut self.peers, cx.servers() as usize);
             for peer in 0..cx.servers() {
-                self.announce_file(cx, peer);
+                self.peers.push(cx, peer, &Item::Listed(cx.servers()));
             }
             self.resize_tunnels(cx);
         }
     }
 
-    fn announce_file(&mut self, cx: &mut Cx<'_>, peer: u32) {
-        // The item is neither stored nor passed on, so only its receiver must support it.
-        if self.peers.format_of(cx, peer).has_elastic_membership() {
-            self.peers.push(cx, peer, &Item::Listed(cx.servers()));
-        }
-    }
-
-    /// Handles a peer's hello, and brings the peer up to date on the format, the table and the
+    /// Handles a peer's hello, and brings the peer up to date on the table and the
     /// leaders.
     pub(super) fn handle_hello(&mut self, cx: &mut Cx<'_>, peer: u32, hello: Hello) {
         let version = self.groups.directory.table.version;
@@ -124,8 +117,8 @@ impl Agents {
             self.storage.store_disk(cx, &self.groups.disk);
         }
         self.peers[peer].hello = Some(hello);
-        self.announce_format(cx, peer);
-        self.announce_file(cx, peer);
+        self.peers.push(cx, peer, &Item::Format(VERSION as u8));
+        self.peers.push(cx, peer, &Item::Listed(cx.servers()));
         if is_first {
             self.peers.offer_relaying(cx, peer);
             self.scrubber.greet(cx, &mut self.peers, peer);

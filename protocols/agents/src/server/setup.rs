@@ -22,7 +22,7 @@ pub(super) struct Setup {
     /// [`Limits::lag`](chatroom_core::Limits::lag), the limit in bytes on a link's send queue, from
     /// which the bounds of flow control derive.
     pub(super) lag: usize,
-    /// The maximum size in bytes of a message in a client's frame. From format 2 on, it does not
+    /// The maximum size in bytes of a message in a client's frame. It does not
     /// apply to key-value stores.
     pub(super) max_message: usize,
     /// [`Limits::high_water`](chatroom_core::Limits::high_water) in bytes, which scales the bounds

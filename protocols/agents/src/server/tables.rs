@@ -25,8 +25,6 @@ impl Agents {
     /// Restores the disk id, the table and the replicas from the journal at startup.
     pub(super) fn recover(&mut self, cx: &mut Cx<'_>) {
         let recovery = core::mem::take(&mut self.preload.recovery);
-        self.groups.format = recovery.format;
-        self.storage.journal.format = recovery.format;
         self.storage.journal.end_recovery();
         let mut recovered = recovery.groups;
         recovered.retain(|_, stored| stored.is_whole);
@@ -59,8 +57,10 @@ impl Agents {
         if !self.setup.is_ephemeral && self.groups.disk.id == 0 {
             self.groups.disk.id = self.setup.incarnation;
             self.groups.disk.storing = Some(self.storage.store_disk(cx, &self.groups.disk));
+        } else if !self.setup.is_ephemeral && !recovery.has_current_format {
+            // The release that wrote the journal must refuse it before it has any newer record.
+            self.storage.store_disk(cx, &self.groups.disk);
         }
-        self.negotiate_format(cx);
         self.create_replicas(cx, &mut recovered);
         self.preload = Preload::default();
         // With a committed table, leftover records are harmless: they belong to deleted replicas.

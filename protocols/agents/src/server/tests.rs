@@ -1,6 +1,7 @@
 //! Replies and flow control, on a few servers with small limits whose links carry little at a time.
 
 mod entities;
+mod releases;
 mod restores;
 mod sessions;
 mod subscriptions;
@@ -80,9 +81,13 @@ struct Grid {
     clients: BTreeMap<End, Client>,
     /// A server that reads at a sixteenth of the rate.
     slow: Option<u32>,
+    /// A server whose hello announces the previous version of the messages.
+    outdated: Option<u32>,
     /// The directions in which links carry nothing, as (sender, receiver).
     cuts: Vec<(u32, u32)>,
     warnings: Vec<String>,
+    /// The peers that were refused for their release, as (server, peer).
+    refused: Vec<(u32, u32)>,
     /// How many snapshots of the agent `store` were installed.
     restored: usize,
 }
@@ -97,6 +102,13 @@ fn spec(name: &str, kind: &str, servers: &[u32]) -> AgentSpec {
 
 impl Grid {
     fn new(size: u32, agents: &[AgentSpec]) -> Self {
+        let mut grid = Self::stopped(size, agents);
+        (0..size).for_each(|id| grid.start(id));
+        grid.run(2_000);
+        grid
+    }
+
+    fn stopped(size: u32, agents: &[AgentSpec]) -> Self {
         let mut grid = Self {
             size,
             ..Self::default()
@@ -107,8 +119,6 @@ impl Grid {
         ]
         .concat();
         grid.composition.agents = agents.into();
-        (0..size).for_each(|id| grid.start(id));
-        grid.run(2_000);
         grid
     }
 
@@ -185,6 +195,10 @@ impl Grid {
             })) = action
             {
                 self.restored += usize::from(&*agent == "store");
+            } else if let Action::Event(NodeEvent::Protocol(AgentsEvent::EarlierRelease { peer })) =
+                action
+            {
+                self.refused.push((id, peer));
             }
         }
     }
@@ -212,7 +226,7 @@ impl Grid {
                 if self.cuts.contains(&(from.0, to.0)) || !self.links.contains_key(&from) {
                     continue;
                 }
-                let bytes = self.take(
+                let mut bytes = self.take(
                     from,
                     if self.slow == Some(to.0) {
                         RATE / 16
@@ -220,6 +234,9 @@ impl Grid {
                         RATE
                     },
                 );
+                if self.outdated == Some(from.0) {
+                    releases::lower_version(&mut bytes);
+                }
                 self.start_moves(to, &bytes);
             }
             for end in self.clients.keys().copied().collect::<Vec<_>>() {

@@ -1,7 +1,7 @@
 //! Checksums in the log, by which a replica notices that it has diverged.
 //!
 //! Every value carries the checksum of the preceding log, as its leader expected it. That is enough
-//! for the built-in types, whose behaviour changes only with the [`Format`].
+//! for the built-in types, whose behaviour changes only with the [`LogRules`].
 //!
 //! A user's handler may be nondeterministic, or may have changed in a deploy. So the replies and
 //! messages that a value causes are held back as a [`Batch`], until the leader's checksum of them,
@@ -11,7 +11,7 @@
 use super::effects::Batch;
 use super::{Effects, Scope, State, Stop};
 use crate::codec::{Read, Write};
-use crate::format::Format;
+use crate::log_rules::LogRules;
 use crate::message::{Confirmation, Endpoint, Entry, OutboxEntry, StateChecksum};
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -33,7 +33,7 @@ const HASH_PANICKED: &str =
 /// The checksums and held-back outputs with which a replica detects that it has diverged.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Audit {
-    /// The checksum of the values applied since [`Format::V1`], and their size in bytes.
+    /// The checksum of the values applied since [`LogRules::V1`], and their size in bytes.
     pub(crate) log: u64,
     bytes: u64,
     /// How many values in a row were skipped.
@@ -77,10 +77,10 @@ impl Audit {
         &mut self,
         value: &[u8],
         rest: &'a [u8],
-        format: Format,
+        rules: LogRules,
     ) -> Option<&'a [u8]> {
         let Some(mut entries) = rest.strip_prefix(&[EXPECTED_LOG]) else {
-            return (!format.has_audits()).then_some(rest);
+            return (!rules.has_audits()).then_some(rest);
         };
         if entries.checksum()? != self.log {
             self.skipped += 1;
@@ -150,9 +150,9 @@ impl State {
     }
 
     /// Starts to hold outputs back until the leader confirms their checksum. This applies to
-    /// user-defined agents from format 1 on, if the value can be replayed.
+    /// user-defined agents under rules with audits, if the value can be replayed.
     pub(super) fn open_batch(&self, scope: Scope<'_>, effects: &mut Effects) {
-        if effects.is_replayable && self.format.has_audits() && !self.kind(scope).is_built_in {
+        if effects.is_replayable && self.rules.has_audits() && !self.kind(scope).is_built_in {
             effects.batch.get_or_insert_default();
         }
     }

@@ -3,7 +3,7 @@
 //! An agent's outputs are never dropped. Instead, a full group accepts less and less new work. A
 //! request of ten bytes can cause megabytes of output, so the limits are checked before each
 //! message is handled (`mailbox.rs`). All replicas must decide alike, so the leader logs its
-//! [`Bounds`], and the constants in this file may change only with the format version.
+//! [`Bounds`], and the constants in this file may change only with the log's rules.
 //!
 //! [`Bounds`]: crate::bounds::Bounds
 

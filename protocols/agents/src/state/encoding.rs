@@ -7,8 +7,8 @@ use super::restoration::Restoration;
 use super::{Audit, Bucket, Moves, Reader, Rehash, Scope, Sessions, State, Writer};
 use crate::bounds::Bounds;
 use crate::codec::{Read, Write};
-use crate::format::Format;
 use crate::keys::BUCKETS;
+use crate::log_rules::LogRules;
 use crate::settings::{Assignment, Settings};
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
@@ -37,8 +37,8 @@ impl State {
             writer.frame.number((*id).into());
             bucket.write(&mut writer);
         }
-        if self.format.is_recorded() {
-            self.format.write(&mut writer.frame);
+        if self.rules.is_recorded() {
+            self.rules.write(&mut writer.frame);
             self.audit.write(&mut writer.frame);
             self.rehash.write(&mut writer.frame);
             writer
@@ -46,7 +46,7 @@ impl State {
                 .list(&self.bounds, |out, bounds| bounds.write(out));
             self.mailboxes.write(&mut writer.frame);
         }
-        if self.format.has_sessions() {
+        if self.rules.has_sessions() {
             self.sessions.write(&mut writer.frame);
             writer
                 .frame
@@ -89,13 +89,13 @@ impl State {
             state.buckets.insert(id, bucket);
         }
         if !from.is_empty() {
-            state.format = Format::read(from)?;
+            state.rules = LogRules::read(from)?;
             state.audit = Audit::read(from)?;
             state.rehash = Rehash::read(from)?;
             state.bounds = from.list(Bounds::read)?.pop();
             state.mailboxes = Mailboxes::read(from)?;
         }
-        if state.format.has_sessions() {
+        if state.rules.has_sessions() {
             state.sessions = Sessions::read(from)?;
             state.restoration = from.list(Restoration::read)?.pop();
         }

@@ -2,8 +2,8 @@
 //!
 //! The next expiry counts as a [timer](State::next_timer), so it reaches the log without a request.
 //! It does not use [`Turn::wake`](crate::Turn::wake), which would use up a token and outlive an
-//! `unlock`. No reply depends on whether an expired lock is still stored, so this applies in every
-//! format.
+//! `unlock`. No reply depends on whether an expired lock is still stored, so this applies under all
+//! versions of the rules.
 
 use super::{Bucket, State};
 use crate::types::Locks;

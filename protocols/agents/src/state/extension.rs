@@ -76,7 +76,7 @@ impl State {
         let buckets: Vec<_> = buckets
             .filter(|bucket| self.extension(*bucket).is_some())
             .collect();
-        if self.format.has_configurable_retention() {
+        if self.rules.has_configurable_retention() {
             for &bucket in &buckets {
                 if let Some(payload) = self
                     .extension(bucket)
@@ -160,7 +160,7 @@ impl State {
     /// limits. Holding off all work instead would refuse the results that drain the shard.
     pub(crate) fn limits_each_result(&self) -> bool {
         let any = self.buckets.values().next();
-        self.format.drains_full_shards()
+        self.rules.drains_full_shards()
             && any.is_some_and(|bucket| bucket.agent.extension().is_some())
     }
 
@@ -177,6 +177,6 @@ impl State {
             self.extension(message.bucket)
                 .is_some_and(|bucket| bucket.frees_space(message.port, message.body))
         };
-        extension.is_overdrawn(usage) && !(self.format.drains_full_shards() && frees_space())
+        extension.is_overdrawn(usage) && !(self.rules.drains_full_shards() && frees_space())
     }
 }

@@ -136,7 +136,7 @@ impl Mailboxes {
 }
 
 impl State {
-    /// Returns the flow-control limits in force. There are none in version 0 of the log's format,
+    /// Returns the flow-control limits in force. There are none under version 0 of the log's rules,
     /// nor while a sharded store migrates its keys between buckets, when limits could deadlock its
     /// shards.
     fn active_bounds(&self) -> Option<Bounds> {
@@ -312,7 +312,7 @@ impl State {
             && (self.pressure() >= Backpressure::Clients || self.is_restoring())
         {
             self.refuse(scope, message.bucket, &message.sender, effects);
-        } else if self.format.has_sessions()
+        } else if self.rules.has_sessions()
             && !message.from.is_agent()
             && let Some(request) = Request::read(message.body)
         {

@@ -2,8 +2,8 @@
 
 use super::{Scope, bucket_address};
 use crate::agent::{Address, BucketAddress, Origin, Output};
-use crate::format::Format;
 use crate::keys::hash;
+use crate::log_rules::LogRules;
 use crate::settings::Settings;
 use alloc::vec;
 use alloc::vec::Vec;
@@ -40,7 +40,7 @@ pub(super) fn marks(
                     .into_iter()
                     .flatten();
                 let addresses =
-                    targets.filter_map(|target| scope.receiver(Format::LATEST, target, body));
+                    targets.filter_map(|target| scope.receiver(LogRules::LATEST, target, body));
                 marks.extend(addresses.map(|to| mark(own, to, body)));
             }
             Output::Wake(_, body) => marks.push(mark(own, own, body)),

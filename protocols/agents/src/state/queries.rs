@@ -84,7 +84,7 @@ fn only_reply(outputs: Vec<Output>, sender: &Address) -> Option<Vec<u8>> {
 impl State {
     pub(crate) fn takes_queries(&self) -> bool {
         self.has_begun()
-            && self.format.has_queries()
+            && self.rules.are_latest()
             && !self.rehash.is_migrating()
             && !self.is_restoring()
     }
@@ -139,7 +139,7 @@ impl State {
             });
             let mut outputs = Vec::new();
             let mut turn = Turn {
-                format: self.format,
+                rules: self.rules,
                 address: bucket_address(scope, id),
                 epoch,
                 index,

@@ -1,7 +1,7 @@
-//! Migrates a sharded [`Store`] from hashing keys as they are written (format 0) to hashing their
+//! Migrates a sharded [`Store`] from hashing keys as they are written (rules V0) to hashing their
 //! [canonical spelling](Respelled).
 //!
-//! 1. When a group's log switches to format 1, the group stops accepting requests and moving
+//! 1. When a group's log switches to later rules, the group stops accepting requests and moving
 //!    buckets away. Senders keep and repeat their requests, as when a bucket moves.
 //! 2. Its buckets send each misplaced key-value pair to the right bucket. These are messages
 //!    between agents, so they take effect exactly once through crashes. A bucket whose pairs are
@@ -11,10 +11,10 @@
 //!
 //! If a key had several values, the one under the canonical spelling stays, or else the first to
 //! arrive. The others go to `KEY.conflict-1`, `KEY.conflict-2` and so on. A sharded store has no
-//! `scan` before format 2, and the server's log suppresses repeated warnings, so the store lists
+//! `scan` under V1, and the server's log suppresses repeated warnings, so the store lists
 //! these keys under [`CONFLICTS`].
 //!
-//! A request that was addressed in format 0 can arrive at any later time. Its old bucket forwards
+//! A request that was addressed under V0 can arrive at any later time. Its old bucket forwards
 //! it, and the new one replies to the original sender.
 
 use super::turn::Source;
@@ -45,7 +45,7 @@ const OVERHEAD: usize = 64;
 /// A group's progress in migrating a store's keys to their canonical buckets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Rehash {
-    /// Keys are hashed as written: the group is in format 0, or is not part of a sharded store.
+    /// Keys are hashed as written: the group is under V0, or is not part of a sharded store.
     #[default]
     Verbatim,
     Migrating {
@@ -153,10 +153,10 @@ fn is_internal(scope: Scope<'_>, message: &AgentMessage<'_>, port: &str) -> bool
 }
 
 impl State {
-    /// Starts the key migration if the group has just become a sharded store in format 1. A new
+    /// Starts the key migration if the group has just become a sharded store with canonical keys. A new
     /// group, for which `had_begun` is false, has no keys to migrate.
     pub(super) fn begin_rehash(&mut self, scope: Scope<'_>, had_begun: bool) {
-        let is_canonical = self.format.has_canonical_keys()
+        let is_canonical = self.rules.has_canonical_keys()
             && self.has_begun()
             && scope.agent.is_sharded
             && self.kind(scope).is_store();
@@ -172,7 +172,7 @@ impl State {
     }
 
     /// Includes a bucket that has just moved here in the migration, since its source may have been
-    /// in format 0.
+    /// under V0.
     pub(super) fn rehash_arrival(&mut self, id: u16) {
         if let Rehash::Migrating { unchecked } = &mut self.rehash {
             unchecked.insert(id);
@@ -238,19 +238,6 @@ impl State {
             && !is_internal(scope, message, CONFLICT)
     }
 
-    /// Returns whether the key of a message may be in another bucket than `id` at this position of
-    /// the log.
-    pub(super) fn may_be_elsewhere(&self, scope: Scope<'_>, id: u16, message: &[u8]) -> bool {
-        let respelled = || scope.agent.respelled(message);
-        match self.rehash {
-            Rehash::Verbatim => respelled().is_some_and(|buckets| buckets.verbatim != id),
-            Rehash::Migrating { .. } => true,
-            Rehash::Finished | Rehash::Unneeded => {
-                respelled().is_some_and(|buckets| buckets.canonical != id)
-            }
-        }
-    }
-
     /// Handles migration traffic, and forwards a request that was addressed to its key's old
     /// bucket. Returns `false` for any other message.
     pub(super) fn intercept(
@@ -297,7 +284,7 @@ impl State {
     }
 
     /// Returns whether a bucket's message to a store could overtake one with the same key that was
-    /// addressed in format 0.
+    /// addressed under V0.
     pub(crate) fn would_overtake(
         &self,
         scope: Scope<'_>,

@@ -135,7 +135,7 @@ impl State {
         if kind.is_store() {
             return self.used() > 0;
         }
-        if kind.extension().is_some() && self.format.restores_despite_polls() {
+        if kind.extension().is_some() && self.rules.restores_despite_polls() {
             let mut buckets = self
                 .buckets
                 .values()

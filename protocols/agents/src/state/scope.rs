@@ -4,7 +4,7 @@ use super::stop::Stop;
 use crate::agent::BucketAddress;
 use crate::agent_type::AgentType;
 use crate::directory::{Agent, Directory};
-use crate::format::Format;
+use crate::log_rules::LogRules;
 use crate::settings::Target;
 use crate::table::{Group, TableEntry};
 
@@ -48,11 +48,11 @@ impl<'a> Scope<'a> {
     /// repeat it.
     pub(crate) fn receiver(
         self,
-        format: Format,
+        rules: LogRules,
         target: &Target,
         message: &[u8],
     ) -> Option<BucketAddress> {
-        self.call("send", || self.directory.target_in(format, target, message))?
+        self.call("send", || self.directory.target_in(rules, target, message))?
     }
 
     /// Returns the agent type called `name` or, if this program has no such type, the agent's

@@ -1,8 +1,8 @@
 //! *Streams*: snapshots that are written and restored without ever being in memory as a whole. A
 //! snapshot has one instance of the agent's state for each bucket of the replica.
 //!
-//! Before [`Format::V2`](crate::format::Format), each bucket's state follows its length, which is
-//! known only once all of it is serialized. A stream instead has [`MAGIC`], then the *outline*: a
+//! In a moving bucket and in the oldest checkpoints, each bucket's state follows its length, which
+//! is known only once all of it is serialized. A stream instead has [`MAGIC`], then the *outline*: a
 //! length-prefixed snapshot in which all buckets' states are empty. Those states follow in order,
 //! as length-prefixed parts. A byte after each part says whether it is the bucket's last.
 

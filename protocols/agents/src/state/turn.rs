@@ -11,7 +11,7 @@ use crate::agent::{Address, BucketAddress, Origin, Output, Turn};
 use crate::agent_type::{AnyAgent, Outcome};
 use crate::directory::Agent;
 use crate::event::Observed;
-use crate::format::Format;
+use crate::log_rules::LogRules;
 use crate::message::{Endpoint, OutboxEntry, Refusal};
 use crate::probe::Probe;
 use crate::reply::Reply;
@@ -72,7 +72,7 @@ impl State {
     ) -> Result<(), Stop> {
         let extension = scope.agent.kind.extension();
         let unfinished_erasure = if let Some(extension) = extension
-            && self.format.has_admin_commands()
+            && self.rules.has_admin_commands()
             && is_client(source.sender)
             && let Some(key) = extension.erased_key(message)
         {
@@ -98,7 +98,7 @@ impl State {
         let is_probed = is_client(sender) && !scope.agent.kind.is_built_in;
         let probed = is_probed.then(|| Address(sender.0.clone(), Probe::armed()));
         let mut turn = Turn {
-            format: self.format,
+            rules: self.rules,
             address: bucket_address(scope, id),
             epoch: bucket.epoch,
             index: bucket.handled,
@@ -209,7 +209,7 @@ impl State {
                 held.unwrap_or(&mut effects.answers)
                     .push((incarnation, request, reply));
             }
-        } else if is_one_way && self.format.has_one_way_receipts() {
+        } else if is_one_way && self.rules.has_one_way_receipts() {
             let outgoing = OutboxEntry::OneWay {
                 incarnation,
                 request,
@@ -282,10 +282,7 @@ impl State {
         id: u16,
         message: &[u8],
     ) -> Option<(Vec<u8>, Observed)> {
-        if !self.has_begun() || !self.holds(scope, id) || !self.audit.unconfirmed.is_empty() {
-            return None;
-        }
-        if self.may_be_elsewhere(scope, id, message) || self.is_restoring() {
+        if !self.takes_queries() || !self.holds(scope, id) || !self.audit.unconfirmed.is_empty() {
             return None;
         }
         let kind = self.kind(scope);
@@ -312,7 +309,7 @@ impl State {
         let answer = read(
             scope.agent,
             &self.settings,
-            self.format,
+            self.rules,
             bucket.agent_mut(),
             &at,
             message,
@@ -396,7 +393,7 @@ impl State {
             return effects.warn(format!("a message by the route {route:?} is dropped: the grid's file gives it the routes {known:?}"));
         };
         for target in targets {
-            if let Some(address) = scope.receiver(self.format, target, body) {
+            if let Some(address) = scope.receiver(self.rules, target, body) {
                 let outgoing = OutboxEntry::Message {
                     port: (*target.port).into(),
                     reply_port: route.into(),
@@ -406,7 +403,7 @@ impl State {
             } else {
                 let error = unroutable(route, body);
                 effects.warn(&error);
-                if self.format.reports_errors_to_agents() {
+                if self.rules.reports_errors_to_agents() {
                     let own = Address::new(Origin::Agent(bucket_address(scope, id), route.into()));
                     self.answer(id, &own, Some(error.into()), effects);
                 }
@@ -442,14 +439,14 @@ const fn is_client(sender: &Address) -> bool {
 pub(crate) fn read(
     spec: &Agent,
     settings: &Settings,
-    format: Format,
+    rules: LogRules,
     agent: &mut dyn AnyAgent,
     at: &Observed,
     message: &[u8],
 ) -> Option<Vec<u8>> {
     let mut outputs = Vec::new();
     let mut turn = Turn {
-        format,
+        rules,
         address: BucketAddress {
             agent: spec.id,
             bucket: at.bucket,

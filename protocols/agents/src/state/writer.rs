@@ -1,4 +1,4 @@
-//! Serializes a point-in-time snapshot of a group's state in chunks.
+//! A point-in-time snapshot of a group's state or of a bucket, whose agents are not serialized yet.
 
 use super::stream::StreamWriter;
 use crate::agent_type::AnyAgent;
@@ -9,16 +9,11 @@ use alloc::vec::Vec;
 
 #[derive(Debug, Default)]
 pub(crate) struct Writer {
-    /// The snapshot without the agents' states. `written` bytes of it have been copied to the
-    /// output.
+    /// The snapshot without the agents' states.
     pub(super) frame: Vec<u8>,
-    written: usize,
     /// The states that remain to be serialized, as (offset in `frame`, state). Each is shared with
     /// its bucket until the bucket changes.
     agents: VecDeque<(usize, Arc<dyn AnyAgent>)>,
-    /// The state being serialized: its start offset in the output, and its `snapshot_part` cursor.
-    open: Option<(usize, Vec<u8>)>,
-    bytes: Vec<u8>,
 }
 
 impl Writer {
@@ -35,8 +30,7 @@ impl Writer {
         self.agents.push_back((self.frame.len(), Arc::clone(agent)));
     }
 
-    /// Switches to the stream format, which is serialized only as far as it is consumed. Nothing
-    /// may have been written yet.
+    /// Returns the snapshot as a stream, which is serialized only as far as it is consumed.
     pub(crate) fn into_stream(self) -> StreamWriter {
         let mut outline = Vec::new();
         let mut copied = 0;
@@ -52,71 +46,20 @@ impl Writer {
         )
     }
 
-    /// Returns the snapshot, if all of it is written.
-    pub(crate) fn whole(&self) -> Option<&[u8]> {
-        (self.agents.is_empty() && self.frame.is_empty()).then_some(&self.bytes)
-    }
-
-    /// Writes about `size` more bytes. Returns the snapshot if that was all.
-    pub(crate) fn write(&mut self, size: usize) -> Option<&[u8]> {
-        let out = self.bytes.len();
-        let end = self.bytes.len().saturating_add(size);
-        while let Some((offset, agent)) = self.agents.front() {
-            if self.bytes.len() >= end && self.bytes.len() > out {
-                return None;
-            }
-            let (begin, bookmark) = self.open.get_or_insert_with(|| {
-                self.bytes.extend(&self.frame[self.written..*offset]);
-                self.bytes.extend([0; LENGTH]);
-                self.written = *offset;
-                (self.bytes.len(), Vec::new())
-            });
-            let size = end.saturating_sub(self.bytes.len()).max(1);
-            if agent.snapshot_part(bookmark, size, &mut self.bytes) {
-                fill_length(&mut self.bytes, *begin);
-                self.open = None;
-                self.agents.pop_front();
-            }
+    /// Serializes all of the snapshot at once, with each agent's state in its place.
+    pub(crate) fn into_bytes(self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        let mut copied = 0;
+        for (offset, agent) in self.agents {
+            bytes.extend(&self.frame[copied..offset]);
+            copied = offset;
+            bytes.extend([0; LENGTH]);
+            let begin = bytes.len();
+            let mut cursor = Vec::new();
+            while !agent.snapshot_part(&mut cursor, usize::MAX - bytes.len(), &mut bytes) {}
+            fill_length(&mut bytes, begin);
         }
-        let frame = core::mem::take(&mut self.frame);
-        self.bytes
-            .extend(&frame[core::mem::take(&mut self.written)..]);
-        self.whole()
-    }
-
-    /// Serializes the rest, and returns the complete snapshot.
-    pub(super) fn into_bytes(mut self) -> Vec<u8> {
-        self.write(usize::MAX);
-        self.bytes
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::codec::Read;
-    use crate::harness::Alone;
-    use crate::{Agent, Store};
-    use std::format;
-
-    #[test]
-    fn chunks_are_small_and_add_up_to_the_snapshot() {
-        let mut store = Alone::<Store>::default();
-        for key in 0..1_000 {
-            store.ask(&format!("put key{key} {key:0100}"));
-        }
-        let mut writer = Writer::after(b"head".to_vec());
-        writer.add(&(Arc::new(store.agent.clone()) as _));
-        writer.frame.extend(b"tail");
-        let mut before = 0;
-        while writer.write(1_000).is_none() {
-            assert!((1..4_400).contains(&(writer.bytes.len() - before)));
-            before = writer.bytes.len();
-        }
-        let mut expected = Vec::new();
-        Agent::snapshot(&store.agent, &mut expected);
-        assert!(before + 4_400 > expected.len());
-        let mut rest = writer.whole().unwrap().strip_prefix(b"head").unwrap();
-        assert_eq!((rest.bytes(), rest), (Some(&*expected), &b"tail"[..]));
+        bytes.extend(&self.frame[copied..]);
+        bytes
     }
 }

@@ -32,7 +32,7 @@ impl Table {
         write_texts(&mut out, &self.zones);
         out.list(&self.agents, |out, agent| agent.write(out));
         out.numbers(&self.removed.iter().copied().collect::<Vec<_>>());
-        // Since format 2. Earlier releases reject a table with this list.
+        // The list is optional, since stored tables may end here.
         if !self.absent.is_empty() {
             out.list(
                 &self.absent.iter().collect::<Vec<_>>(),

@@ -4,7 +4,6 @@ use super::change::distribute;
 use super::placement::same;
 use super::{Group, GroupId, TABLE, Table, TableEntry};
 use crate::composition::AgentSpec;
-use crate::format::Format;
 use crate::types::Store;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -59,14 +58,13 @@ impl Step {
     }
 
     /// Returns the step's part of a reply: its description or, if `is_typed`, three fields.
-    pub(crate) fn encode(&self, is_typed: bool, format: Format) -> String {
+    pub(crate) fn encode(&self, is_typed: bool) -> String {
         let Self {
             kind,
             action,
             estimate,
             note,
         } = self;
-        let note = if format.has_step_notes() { *note } else { "" };
         if !is_typed {
             return format!("\t{action}{estimate}{note}");
         }

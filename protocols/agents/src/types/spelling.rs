@@ -14,7 +14,7 @@ use chatroom_paxos::{KeyValue, Request, StateMachine};
 /// canonically.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Respelled {
-    /// The bucket of the key as it is written, which version 0 of the log's format uses.
+    /// The bucket of the key as it is written, which version 0 of the log's rules uses.
     pub(crate) verbatim: u16,
     pub(crate) canonical: u16,
 }

@@ -79,7 +79,7 @@ impl<S: StateMachine + Send + Sync + fmt::Debug + 'static> Agent for Machine<S> 
         self.set_first_id(turn);
         // A read may run on one replica only, so it must not switch the state machine to a later
         // version of its rules.
-        if turn.format.has_extended_store()
+        if turn.rules.has_extended_store()
             && self.0.rules_version() < S::LATEST_RULES.min(1)
             && Self::changes(message)
         {
@@ -183,12 +183,12 @@ impl Store {
         &mut self.0.0
     }
 
-    /// Returns a request's bucket from format 2 on, or `None` if it may concern several.
+    /// Returns a request's bucket from version 2 of the rules on, or `None` if it may concern several.
     pub(crate) fn bucket(message: &[u8]) -> Option<u16> {
         KeyValue::only_key(unframe(message).0).map(|key| canonical_bucket(&key))
     }
 
-    /// Answers a query as format 2 does. Returns `None` for any other request.
+    /// Answers a query by the latest rules. Returns `None` for any other request.
     pub(crate) fn query(&self, message: &[u8]) -> Option<Vec<u8>> {
         let (request, is_framed) = unframe(message);
         KeyValue::is_query(request).then(|| self.key_value().query(request, is_framed))
@@ -210,7 +210,7 @@ impl Store {
         } else if message == ALARM {
             store.handle_alarm(&host);
         } else {
-            // Each lease from an earlier format has a timer of its own.
+            // Each lease from earlier rules has a timer of its own.
             store.apply_command(&host, message);
         }
         if let Some(after) = store.next_alarm(turn.now()) {
@@ -299,7 +299,7 @@ impl Agent for Store {
     const ATTRIBUTES: &'static [&'static str] = &[Self::QUOTA];
 
     fn handle(&mut self, turn: &mut Turn<'_>, message: &[u8]) {
-        if !turn.format.has_extended_store() {
+        if !turn.rules.has_extended_store() {
             return self.0.handle(turn, message);
         }
         self.0.set_first_id(turn);

@@ -8,7 +8,7 @@ use crate::entities::pending_requests::{HAD_BEGUN, LOST};
 use crate::entities::ports::{OnReply, Port, Receipt};
 use crate::entities::records::{Kind, number_of, owner_of};
 use crate::entities::request_record::{PendingRequest, RequestState, Target};
-use crate::format::Format;
+use crate::log_rules::LogRules;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::string::ToString;
@@ -28,12 +28,12 @@ pub(super) struct Message {
 
 impl SavedBucket {
     /// Handles a message, and returns the replies that this causes.
-    fn receive(&mut self, format: Format, message: Message) -> impl Iterator<Item = Message> {
+    fn receive(&mut self, rules: LogRules, message: Message) -> impl Iterator<Item = Message> {
         let mut outputs = Vec::new();
         // A backup does not say how many events a type retains, so none is trimmed.
         let attributes = BTreeMap::from([(HISTORY.into(), usize::MAX.to_string().into())]);
         let mut turn = Turn {
-            format,
+            rules,
             address: message.to,
             epoch: self.epoch,
             index: 0,
@@ -73,7 +73,7 @@ impl SavedEntities {
                 undelivered.push(message);
                 continue;
             };
-            let format = kind.format;
+            let rules = kind.rules;
             message.to.agent = kind.id;
             if !self.buckets.contains_key(&message.to) {
                 // A backup has only the buckets that have had a message.
@@ -84,7 +84,7 @@ impl SavedEntities {
                 self.buckets.insert(message.to, unused);
             }
             let bucket = self.buckets.get_mut(&message.to).expect("it exists now");
-            messages.extend(bucket.receive(format, message));
+            messages.extend(bucket.receive(rules, message));
         }
         undelivered
     }

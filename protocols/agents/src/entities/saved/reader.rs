@@ -6,7 +6,7 @@ use crate::agent::{Agent, BucketAddress};
 use crate::backup_format::{Manifest, Record, Section};
 use crate::codec::Read;
 use crate::entities::{Entities, entity_type};
-use crate::format::Format;
+use crate::log_rules::LogRules;
 use crate::message::{Endpoint, OutboxEntry, Position};
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
@@ -31,7 +31,7 @@ pub(super) fn entity_types(manifest: &Manifest) -> Result<Vec<SavedType>, String
                 name: agent.name.clone(),
                 id: agent.id,
                 is_sharded: agent.is_sharded,
-                format: agent.needs.unwrap_or(Format::V2),
+                rules: agent.needs.unwrap_or(LogRules::V2),
             });
         }
     }

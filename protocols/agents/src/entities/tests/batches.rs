@@ -3,8 +3,8 @@
 use super::{ask, report};
 use crate::entities::Entities;
 use crate::entities::timers::MINUTE;
-use crate::format::Format;
 use crate::harness::Alone;
+use crate::log_rules::LogRules;
 use alloc::format;
 use alloc::string::String;
 use chatroom_entity_protocol::limits::MAX_PENDING;
@@ -18,7 +18,7 @@ fn run_early(host: &Alone<Entities>, time: u64) -> String {
     };
     let basis = host
         .agent
-        .basis(Format::LATEST, 1, "ann", invocation, Lineage::default());
+        .basis(LogRules::LATEST, 1, "ann", invocation, Lineage::default());
     format!("early|ann|{basis}|e1|{time}|return|ok|7")
 }
 

@@ -290,7 +290,6 @@ fn group_name(directory: &Directory, id: GroupId) -> String {
     )
 }
 
-pub(super) fn can_call(cx: &Cx<'_>, groups: &Groups, peers: &Peers, server: u32) -> bool {
-    server == groups.setup.id
-        || peers[server].hello.is_some() && peers.format_of(cx, server).has_backups()
+pub(super) fn can_call(groups: &Groups, peers: &Peers, server: u32) -> bool {
+    server == groups.setup.id || peers[server].hello.is_some()
 }

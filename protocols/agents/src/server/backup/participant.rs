@@ -65,7 +65,7 @@ impl Capture {
             return Err(Declined::Refused(RESTORING.into()));
         }
         if state.rehash.is_migrating()
-            || !state.format.has_canonical_keys() && scope.agent.is_sharded_store()
+            || !state.rules.has_canonical_keys() && scope.agent.is_sharded_store()
         {
             return Err(Declined::Refused(
                 "it has yet to migrate the keys of an earlier release".into(),
@@ -257,8 +257,7 @@ fn led_group(groups: &Groups, id: GroupId, version: u64) -> Result<(usize, &Stat
     let group = groups.directory.find_group(id).ok_or(Declined::NotNow)?;
     let replica = groups.replicas[group].as_ref().filter(|replica| {
         replica.is_active_leader()
-            && replica.state.format >= groups.format
-            && replica.state.format.has_backups()
+            && replica.state.rules.are_latest()
             && replica.state.assignment.version <= version
             && groups.directory.table.version == version
     });

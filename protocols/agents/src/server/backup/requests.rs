@@ -1,7 +1,6 @@
 //! The requests with which `chatroom backup` and `chatroom restore` drive a server, and what the
 //! replies have in common.
 
-use crate::format::Format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_core::ErrorCode;
@@ -56,15 +55,13 @@ impl Saved {
 }
 
 impl Request {
-    pub(super) fn parse(frame: &[u8], format: Format) -> Option<Self> {
+    pub(super) fn parse(frame: &[u8]) -> Option<Self> {
         let mut words = frame.splitn(4, |byte| *byte == b' ').skip(1);
         Some(match (words.next()?, words.next(), words.next()) {
             (b"backup", None, _) => Self::Backup { is_alone: false },
             (b"backup", Some(b"alone"), None) => Self::Backup { is_alone: true },
             (b"backup", Some(b"more"), None) => Self::More,
-            (b"backup", Some(b"saved"), Some(dates)) if format.tracks_saved_backups() => {
-                Self::Saved(Saved::parse(dates)?)
-            }
+            (b"backup", Some(b"saved"), Some(dates)) => Self::Saved(Saved::parse(dates)?),
             (b"restore", Some(b"shards"), Some(name)) => Self::Shards {
                 agent: String::from_utf8_lossy(name).into(),
             },

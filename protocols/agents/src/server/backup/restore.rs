@@ -11,7 +11,6 @@ use crate::agent::{BucketAddress, echo};
 use crate::backup_format::{Manifest, Record, SavedAgent, Section};
 use crate::epoch::{id_after, id_at};
 use crate::event::Cx;
-use crate::format::Format;
 use crate::keys::GroupId;
 use crate::message::{Action, Endpoint, Mode, Step};
 use crate::reasons::ALREADY_RESTORED;
@@ -92,22 +91,12 @@ impl Restore {
                 bucket,
             })
         });
-        let is_current = groups.format.has_restore_modes();
-        let for_entities = manifest.agents.iter().filter_map(|saved| saved.needs).max();
-        let has_new_entities = for_entities.is_some();
-        if let Some(needed) = for_entities.or(manifest.overwrites.then_some(Format::V3))
-            && groups.format < needed
-        {
-            let release = needed.release();
-            let why = format!("this restore needs version {release} or later on every server");
-            return Err((ErrorCode::Unavailable, why));
-        }
         let mut restore = Self {
             mode: Mode {
                 is_isolated: manifest.is_isolated,
-                loads_own_streams: manifest.is_isolated && is_current,
+                loads_own_streams: manifest.is_isolated,
                 overwrites: manifest.overwrites,
-                renumbers_events: has_new_entities,
+                renumbers_events: manifest.agents.iter().any(|saved| saved.needs.is_some()),
             },
             first_id: id_after(manifest.first_id, id_at(groups.setup.incarnation, cx.now())),
             missing: addresses.collect(),
@@ -247,7 +236,6 @@ impl Restore {
                 return Ok(Some(DONE.into()));
             }
             Stage::Checking { .. } if complete == results.len() => {
-                // The command of version 0.1.0 looks for these words.
                 return rejected(ALREADY_RESTORED);
             }
             // No interruption leaves this, since all groups begin before any completes. The complete
@@ -358,7 +346,7 @@ impl Restore {
         if !self.missing.is_empty() {
             return Err(damaged());
         }
-        let may_wait = groups.format.has_restore_modes() && !self.mode.is_isolated;
+        let may_wait = !self.mode.is_isolated;
         let agents = self.manifest.agents.iter();
         let missing = agents.filter(|saved| may_wait && saved.is_missing());
         let missing: BTreeSet<_> = missing.map(|saved| saved.id).collect();

@@ -16,8 +16,8 @@ use crate::backup_format::{Manifest, SavedAgent};
 use crate::directory::Directory;
 use crate::epoch::id_at;
 use crate::event::Cx;
-use crate::format::Format;
 use crate::keys::{GroupId, mix};
+use crate::log_rules::LogRules;
 use crate::server::groups::Groups;
 use crate::server::peers::Peers;
 use crate::state::{Holding, Inventory};
@@ -75,7 +75,7 @@ impl Save {
                 continue;
             }
             for server in group.hosts() {
-                if can_call(cx, groups, peers, server) {
+                if can_call(groups, peers, server) {
                     round.call(cx, group.id, Some(server), &Call::Salvage);
                 }
             }
@@ -109,7 +109,7 @@ impl Save {
             ),
             Stage::Pausing => (Stage::Resuming, Call::Resume),
             Stage::Resuming | Stage::Salvaging => {
-                let mut manifest = self.plan(&results, groups.format)?;
+                let mut manifest = self.plan(&results)?;
                 manifest.id = mix(groups.setup.incarnation, cx.now().as_micros());
                 manifest.first_id = manifest
                     .first_id
@@ -142,7 +142,7 @@ impl Save {
 
     /// Chooses the newest copy of each key bucket, and queues the calls that read the chosen
     /// copies.
-    fn plan(&mut self, results: &[(Source, Vec<u8>)], format: Format) -> Result<Manifest, Failure> {
+    fn plan(&mut self, results: &[(Source, Vec<u8>)]) -> Result<Manifest, Failure> {
         let directory = &self.directory;
         let is_alone = self.stage == Stage::Salvaging;
         let mut copies: BTreeMap<GroupId, Vec<(u32, Inventory)>> = BTreeMap::new();
@@ -219,8 +219,7 @@ impl Save {
                 name: (*agent.name).into(),
                 id: agent.id,
                 kind: entry.spec.kind.clone(),
-                needs: (agent.kind.is_entity_type() && format.has_versioned_backups())
-                    .then_some(format),
+                needs: agent.kind.is_entity_type().then_some(LogRules::LATEST),
                 is_sharded: agent.is_sharded,
                 has_data: agent.durable && has_data,
                 buckets,

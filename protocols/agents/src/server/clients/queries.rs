@@ -51,9 +51,7 @@ impl Clients<'_> {
     ) -> bool {
         let agent = &self.groups.directory.agents[agent];
         // A trace consists of logged messages, so reads are logged while somebody follows one.
-        let bypasses = self.groups.format.has_queries()
-            && !cx.has_subscribers()
-            && agent.kind.is_read(&agent.name, message);
+        let bypasses = !cx.has_subscribers() && agent.kind.is_read(&agent.name, message);
         if bypasses {
             let read = ReadKind::Message {
                 address,

@@ -3,7 +3,7 @@
 //! A request is a line of text or a length-prefixed frame.
 
 use super::Clients;
-use crate::agent::{BucketAddress, Key};
+use crate::agent::BucketAddress;
 use crate::bounds::Backpressure;
 use crate::event::{AgentsEvent, Cx};
 use crate::message::Endpoint;
@@ -19,9 +19,8 @@ use alloc::vec::Vec;
 use chatroom_core::ErrorCode;
 use chatroom_machine::{Conn, Role};
 use chatroom_replica::budget::{Allowance, LOW_DISK, refusal_for_disk};
-use chatroom_replica::escape::to_text;
 use chatroom_replica::framing;
-use chatroom_replica::state_machine::{OLD_RULES, StateMachine};
+use chatroom_replica::state_machine::StateMachine;
 use chatroom_store::KeyValue;
 
 /// The error with which the server answers a request that it does not submit.
@@ -52,14 +51,10 @@ impl Clients<'_> {
         let mut request = Request::parse(input, is_store).map_err(invalid)?;
         let command = request.message.clone();
         let in_session = request.header != Header::None;
-        let is_escaped = is_framed && is_store && !self.groups.format.has_binary_messages();
         if is_framed && is_store {
             let mut message = Vec::with_capacity(command.len() + framing::SPARE);
             message.push(FRAMED);
             framing::decode_into(&command, &mut message).map_err(invalid)?;
-            if is_escaped {
-                message = to_text(&message[1..]).into_owned().into();
-            }
             request.message = message.into();
         }
         // The restore of `--protocol kv` would bypass this host's checks of quotas and backups.
@@ -68,7 +63,7 @@ impl Clients<'_> {
                 "the server runs agents: expected `chatroom restore --agent NAME`".into(),
             ));
         }
-        if is_framed && (is_escaped || !is_store) {
+        if is_framed && !is_store {
             self.check_frame(&request.message)?;
         }
 
@@ -92,24 +87,19 @@ impl Clients<'_> {
             client,
             Style {
                 has_store_codes: is_store && !is_session_command(input),
-                is_escaped,
                 in_session,
             },
         );
         Ok(request)
     }
 
-    /// Checks the length and encoding of a frame that reaches the agent in the same way as a line.
+    /// Checks the length of a frame that reaches the agent in the same way as a line.
     fn check_frame(&self, message: &[u8]) -> Result<(), Refusal> {
         let length = message.len();
         let most = self.groups.setup.max_message;
         if length > most {
             let why = format!("a message of {length} bytes: expected at most {most}");
             return Err((ErrorCode::TooLong, why));
-        }
-        if !self.groups.format.has_binary_messages() && str::from_utf8(message).is_err() {
-            let why = "not every server supports messages other than UTF-8 yet";
-            return Err((ErrorCode::Rejected, why.into()));
         }
         Ok(())
     }
@@ -121,15 +111,10 @@ impl Clients<'_> {
         agent: usize,
         request: Request<'_>,
     ) -> Result<(), Refusal> {
-        self.check_format(request.header)?;
         if self.queue_scan(cx, client, agent, &request.message) {
             return Ok(());
         }
         let address = self.admit(agent, request.has_message().then_some(&request.message))?;
-        let Some(address) = self.address_in_current_format(cx, client, (agent, address), &request)
-        else {
-            return Ok(());
-        };
         if let Some(loss) = self.losses.loss_at(self.groups, self.peers, address) {
             return Err((ErrorCode::Unavailable, loss));
         }
@@ -233,15 +218,6 @@ impl Clients<'_> {
                 bucket: ISSUING_BUCKET,
             },
         };
-        // Before format 2, a sharded store routes only the commands for which `key` returns a
-        // single key.
-        if let Some(message) = message
-            && !self.groups.format.has_extended_store()
-            && spec.is_sharded_store()
-            && (spec.kind.key)(message) == Key::All
-        {
-            return Err((ErrorCode::Unavailable, OLD_RULES.into()));
-        }
         let Some(group) = self.groups.group_of(Endpoint::Agent(address)) else {
             return Ok(address);
         };
@@ -303,21 +279,6 @@ impl Clients<'_> {
         } else {
             Err((ErrorCode::Unavailable, LOW_DISK.into()))
         }
-    }
-
-    /// Refuses sessions until all servers can apply them.
-    fn check_format(&self, header: Header) -> Result<(), Refusal> {
-        if header == Header::None || self.groups.format.has_sessions() {
-            return Ok(());
-        }
-        // A server that has just started may be the only one that does not know the format yet.
-        let code = if header == Header::Open && self.groups.runs_agents() {
-            ErrorCode::Rejected
-        } else {
-            ErrorCode::Unavailable
-        };
-        let why = "not every server supports sessions yet: start all servers with this release";
-        Err((code, why.into()))
     }
 
     /// Returns whether this server knows that a sharded agent has issued a session's id.

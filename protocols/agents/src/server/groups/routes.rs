@@ -232,7 +232,7 @@ impl Groups {
         let Some(replica) = self.replicas[group].as_ref().filter(|_| leads) else {
             return peers.push(cx, peer, &Item::Follows(id));
         };
-        let size = replica.reported_size(Scope::new(&self.directory, group), self.format);
+        let size = replica.reported_size(Scope::new(&self.directory, group));
         let reshards = !self.directory.table_entry(group).owners.is_empty();
         let moves = replica.state.moves.last.iter().take_while(|_| reshards);
         let taken = moves

@@ -17,8 +17,7 @@
 
 use super::{Peer, Peers};
 use crate::event::{AgentsEvent, Cx};
-use crate::format::Format;
-use crate::frame::{Item, Packet, Payload};
+use crate::frame::{Item, Packet, Payload, VERSION};
 use crate::keys::mix;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -82,11 +81,6 @@ impl Peers {
             .unwrap_or_else(|| cx.version_of(peer))
     }
 
-    /// Returns the latest format that both this server and `peer` support.
-    pub(crate) fn format_of(&self, cx: &Cx<'_>, peer: u32) -> Format {
-        Format::supported_by(self.version_of(cx, peer))
-    }
-
     /// Notes a new link, and returns whether a session begins with it.
     pub(crate) fn link_up(&mut self, cx: &mut Cx<'_>, peer: u32) -> bool {
         self.tunnels.linked.insert(peer);
@@ -110,11 +104,9 @@ impl Peers {
         self.tunnels.linked.contains(&peer)
     }
 
-    /// Returns whether a peer has sent its hello, and knows of tunnels.
-    fn supports_tunnels(&self, cx: &Cx<'_>, peer: u32) -> bool {
-        let session = self.get(peer);
-        session.is_some_and(|session| session.hello.is_some())
-            && self.format_of(cx, peer).has_tunnels()
+    fn has_hello(&self, peer: u32) -> bool {
+        self.get(peer)
+            .is_some_and(|session| session.hello.is_some())
     }
 
     fn hops_to(&self, peer: u32) -> u32 {
@@ -130,8 +122,7 @@ impl Peers {
     /// Offers to relay between a peer whose first hello has just arrived and all others.
     pub(crate) fn offer_relaying(&mut self, cx: &mut Cx<'_>, peer: u32) {
         for other in self.ids() {
-            if other != peer && self.supports_tunnels(cx, peer) && self.supports_tunnels(cx, other)
-            {
+            if other != peer && self.has_hello(other) {
                 self.announce_reach(cx, other, peer, self.hops_to(peer));
                 self.announce_reach(cx, peer, other, self.hops_to(other));
             }
@@ -150,9 +141,7 @@ impl Peers {
     }
 
     fn announce_reach(&mut self, cx: &mut Cx<'_>, to: u32, server: u32, hops: u32) {
-        if self.supports_tunnels(cx, to) {
-            self.push(cx, to, &Item::Reaches { server, hops });
-        }
+        self.push(cx, to, &Item::Reaches { server, hops });
     }
 
     /// Notes that a session of `relay` with `server` has begun or, with 0 `hops`, ended. Returns
@@ -213,8 +202,7 @@ impl Peers {
                     unacknowledged: 0,
                 };
                 self.tunnels.by_peer.insert(peer, tunnel);
-                let version = Format::LATEST as u32;
-                self.send_packet(cx, peer, tunnel, Payload::Open { version });
+                self.send_packet(cx, peer, tunnel, Payload::Open { version: VERSION });
             }
         }
     }
@@ -261,7 +249,7 @@ impl Peers {
         packet: Packet<'a>,
     ) -> Option<Arrival<'a>> {
         if packet.to != self.setup.id {
-            if packet.from == sender && self.supports_tunnels(cx, packet.to) {
+            if packet.from == sender && self.has_hello(packet.to) {
                 self.push(cx, packet.to, &Item::Tunnel(packet));
             }
             return None;
@@ -319,8 +307,7 @@ impl Peers {
             return None;
         }
         if is_request {
-            let version = Format::LATEST as u32;
-            self.send_packet(cx, peer, tunnel, Payload::Accept { version });
+            self.send_packet(cx, peer, tunnel, Payload::Accept { version: VERSION });
         }
         self.tunnels.by_peer.insert(peer, tunnel);
         cx.emit(AgentsEvent::Tunnel { peer, relay });

@@ -26,7 +26,6 @@ fn a_client_that_resumes_a_restore_learns_whether_it_is_complete() {
     assert_eq!(ask("@grid restore end", b""), "4-done");
 
     assert_eq!(ask("@grid restore resume ", &manifest), "4-done");
-    // The command of version 0.1.0 looks for these words.
     let refusal = ask("@grid restore begin ", &manifest);
     assert!(refusal.contains("already been restored"), "{refusal}");
 }

@@ -137,7 +137,7 @@ impl State {
     /// Makes a restored bucket fail the callbacks that wait for a reply on a stream which is left
     /// out.
     pub(super) fn fail_cut_callbacks(&self, scope: Scope<'_>, mode: Mode, packed: &mut Packed) {
-        if !mode.is_isolated || !self.format.tracks_awaited_replies() {
+        if !mode.is_isolated || !self.rules.tracks_awaited_replies() {
             return;
         }
         let Some(extension) = packed.bucket.agent.extension() else {

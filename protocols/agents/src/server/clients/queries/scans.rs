@@ -27,9 +27,7 @@ impl Clients<'_> {
         message: &[u8],
     ) -> bool {
         let entry = &self.groups.directory.table.agents[agent];
-        if self.groups.format.has_queries()
-            && let Some(scan) = self.groups.directory.sharded_scan(agent, message)
-        {
+        if let Some(scan) = self.groups.directory.sharded_scan(agent, message) {
             let scan = ShardedScan {
                 agent: entry.id,
                 scan,

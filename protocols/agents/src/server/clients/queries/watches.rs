@@ -40,7 +40,6 @@ impl Clients<'_> {
     ) -> bool {
         let (request, _) = unframe(message);
         if !(request.starts_with(b"watch ") || request.starts_with(b"wait "))
-            || !self.groups.format.has_queries()
             || !self.groups.directory.agents[agent].kind.is_store()
         {
             return false;
@@ -159,10 +158,7 @@ impl Clients<'_> {
             return;
         }
         watch.after = revision;
-        if subscription.is_some()
-            && self.groups.format.has_watch_progress()
-            && !cx.is_backpressured(client)
-        {
+        if subscription.is_some() && !cx.is_backpressured(client) {
             let page = Reply::text(format!("changes {revision} 0"));
             let replies = self.tracker.complete_read(client, page);
             self.reply(cx, replies);
