@@ -87,7 +87,7 @@ impl PeerTracker {
         } = &self.grid;
         let version = env!("CARGO_PKG_VERSION");
         let metrics = metrics.map(tracing::field::display);
-        // The field keeps its released name, because programs parse the log.
+        // Programs parse this line, so its fields must keep their names.
         info!(server, %links, masters = %clients, metrics, runtime, version, "listening");
         info!(server, "{access}");
         let dials = format_ids(0..*server);

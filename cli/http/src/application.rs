@@ -26,7 +26,7 @@ const MAX_QUESTIONS: usize = 1024;
 /// A question counts once more for each this many bytes.
 const QUESTION_SIZE: usize = 16 << 10;
 
-/// The application behind a gateway. Clones share it. This is not a stable interface.
+/// The application behind a gateway. Clones share it.
 #[derive(Clone)]
 pub struct Application {
     state: Arc<Mutex<State>>,

@@ -23,7 +23,7 @@ const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 const MIN_RECHECK: Duration = Duration::from_secs(1);
 const MAX_RECHECK: Duration = Duration::from_secs(3600);
 
-/// How a gateway serves HTTPS. This is not a stable interface.
+/// How a gateway serves HTTPS.
 #[derive(Clone, Debug)]
 pub enum Https {
     /// Each client needs a certificate of the grid.

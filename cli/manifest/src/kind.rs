@@ -11,7 +11,6 @@ use std::mem::discriminant;
 /// Which values an indexed field has, besides `null`. Shards store its JSON.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum Kind {
     /// Any string.
     Text,

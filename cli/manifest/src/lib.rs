@@ -1,7 +1,5 @@
 //! What an application declares: the [`Manifest`] that its worker sends, and the dates of its
 //! [schedules](next_date). The supervisor, the simulator and the Rust SDK share these rules.
-//!
-//! Chatroom's crates depend on its exact version, and none has its types in a public API.
 
 mod kind;
 mod manifest;

@@ -12,7 +12,6 @@ use std::{fs, io};
 
 /// What a worker is started for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Mode {
     /// To run the calls of real servers, concurrently.
     Serve,

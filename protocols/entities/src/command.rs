@@ -230,7 +230,7 @@ impl<'a> AgentCall<'a> {
             key: fields.name("key")?,
             invocation: fields.invocation()?,
             wants_reply,
-            // Version 0.1.0 ignores further fields, so they are no error.
+            // A log may have calls with any further fields, so those are no error.
             lineage: Lineage::parse(&mut fields, Syntax::V3).unwrap_or_default(),
         })
     }

@@ -7,9 +7,8 @@ use crate::outcome::Failure;
 use core::fmt;
 
 const WHEN: &str = "when";
-/// A `cancel` of this name, which earlier servers ignore, marks the `every` right after it as a
-/// schedule that the application has not named. It and the sends and background tasks of its name
-/// then leave each other alone.
+/// A `cancel` of this name marks the `every` right after it as a schedule that the application has
+/// not named. It and the sends and background tasks of its name then leave each other alone.
 pub const UNNAMED: &str = "$unnamed";
 
 /// The dates at which a timer fires again and again.

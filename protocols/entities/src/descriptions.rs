@@ -1,5 +1,4 @@
-//! What code tells of its indexes beyond their [declaration](crate::find::Declaration). Servers up to
-//! version 0.1.2 answer these requests with `invalid`.
+//! What code tells of its indexes beyond their [declaration](crate::find::Declaration).
 
 use crate::fields::Fields;
 use crate::limits::MAX_CONTEXT;
@@ -82,7 +81,7 @@ pub enum IndexRequest<'a> {
     /// Asks for the descriptions that the shards of this type have.
     Indexes(&'a str),
     /// Asks which types have states below their described version, in the shards whose calls this
-    /// server hands out. The result is like that of `types`. Needs version 0.1.3.
+    /// server hands out. The result is like that of `types`.
     Outdated,
 }
 

@@ -2,8 +2,7 @@
 //! each limit once. docs/reference/entity-protocol.md specifies it.
 //!
 //! Its enums are exhaustive on purpose, so that the compiler names every place that lacks a new
-//! variant. Chatroom's crates depend on its exact version, and none has its types in a public API.
-//! Applications use `chatroom-entity`.
+//! variant. Applications use `chatroom-entity`.
 //!
 //! | from | to | message |
 //! | --- | --- | --- |

@@ -16,7 +16,7 @@ pub struct Lineage<'a> {
 }
 
 impl<'a> Lineage<'a> {
-    /// Reads the last fields of a message, which version 0.1.0 ignores.
+    /// Reads the last fields of a message, which [`Syntax::V2`] ignores.
     pub(crate) fn parse(fields: &mut Fields<'a>, syntax: Syntax) -> Result<Self, Failure> {
         if syntax < Syntax::V3 {
             return Ok(Self::default());

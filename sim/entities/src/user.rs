@@ -69,7 +69,6 @@ pub struct ApplicationTest {
 
 /// What the runs of a test have covered, not counting those for shrinking.
 #[derive(Clone, Copy, Debug, Default)]
-#[non_exhaustive]
 pub struct Totals {
     /// The calls that clients made.
     pub calls: usize,
@@ -85,7 +84,6 @@ pub struct Totals {
 /// and faults that led to it, in lines of 100 columns or of the format's width, as in `{:80}`.
 /// With `{:#}`, the violation stays on one line. The run's output comes last, if it was captured.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Counterexample {
     /// The calls and faults of the run, for [`ApplicationTest::replay`].
     pub plan: Plan,

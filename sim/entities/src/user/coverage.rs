@@ -6,7 +6,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// What a worker reports of the application's declarations.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct Coverage {
     /// The name of each declared invariant, and how often it was evaluated.
     pub invariants: Vec<(String, u64)>,

@@ -30,7 +30,6 @@ const MAX_WAITS: usize = 2;
 
 /// A limit that a test lowers, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Limit {
     /// The size of each entity's state.
     State(u32),
