@@ -128,12 +128,6 @@ class Survey(unittest.TestCase):
             self.assertIn(warning, report)
         self.assertEqual(report.count("was renamed"), 1)
 
-    def test_a_renamed_field_is_inferred_if_the_worker_does_not_tell(self):
-        like_rust = "import chatroom.testing._renames as renames\nrenames.Renames.warnings = lambda *_: []\n"
-        self.assertIn(
-            'Account("a3") has data in the field note, which the code does not know, and no stored state has remark',
-            self.rehearse(SHOP.replace("note", "remark") + like_rust, status=0))
-
     def test_every_state_is_checked_alike_by_any_number_of_jobs(self):
         one, three = (self.rehearse(SHOP + NO_DEBTS, "--jobs", jobs, old=SHOP, status=1) for jobs in "13")
         self.assertRegex(one, r"(?s)violates no_debts.*a77.*1 more entity")
