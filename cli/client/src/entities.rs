@@ -178,16 +178,12 @@ impl Entities {
         Ok(find::parse_found(&reply))
     }
 
-    /// Returns the descriptions of a type's indexes from its shards, or `None` if a server is too
-    /// old to provide them. This is for Chatroom's own commands, and is not a stable interface.
+    /// Returns the descriptions of a type's indexes from its shards. This is for Chatroom's own
+    /// commands, and is not a stable interface.
     #[doc(hidden)]
-    pub fn indexes(&self, entity_type: &str) -> Result<Option<Vec<Description>>, Error> {
-        let reply = match self.ask(Request::indexes(entity_type)?) {
-            Err(error) if error.code == Code::Invalid => return Ok(None),
-            reply => reply?,
-        };
-        let all = Description::parse_all(Fields::new(&reply));
-        all.map(Some).map_err(|_| Error::unexpected(&reply))
+    pub fn indexes(&self, entity_type: &str) -> Result<Vec<Description>, Error> {
+        let reply = self.ask(Request::indexes(entity_type)?)?;
+        Description::parse_all(Fields::new(&reply)).map_err(|_| Error::unexpected(&reply))
     }
 
     /// Returns an entity's next events with numbers above `after`. Pass 0 to start at the oldest

@@ -237,12 +237,12 @@ fn has_indexes(
         .filter(|(name, each)| served.contains(name) && !each.indexes.is_empty());
     types.all(|(name, entity_type)| match client.indexes(name) {
         // A `find` would fail over to a host with the old code, which refuses the new fields.
-        Ok(Some(_)) if waited >= SHARD_TIMEOUT => true,
-        Ok(Some(known)) => manifest.descriptions(entity_type).iter().all(|own| {
+        Ok(_) if waited >= SHARD_TIMEOUT => true,
+        Ok(known) => manifest.descriptions(entity_type).iter().all(|own| {
             let variants = known.iter().filter(|other| other.field == own.field);
             variants.eq([own])
         }),
-        Ok(None) | Err(_) => false,
+        Err(_) => false,
     })
 }
 

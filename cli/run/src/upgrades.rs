@@ -129,9 +129,7 @@ impl Upgrader {
 
     /// Upgrades what can be upgraded now.
     fn search(&mut self) -> Result<Next, Error> {
-        let Some(indexes) = self.client.indexes(&self.name)? else {
-            return Ok(Next::After(SEARCH_INTERVAL));
-        };
+        let indexes = self.client.indexes(&self.name)?;
         // Otherwise, hosts with other code run the calls of all shards.
         let is_deployed = indexes.iter().any(|index| index.version == self.version);
         if is_deployed && (self.is_new || self.backlog > 0 || !self.can_find()) {

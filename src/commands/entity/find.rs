@@ -118,7 +118,7 @@ impl Condition {
 
 impl Search {
     fn filter(&self, client: &Entities) -> Result<Find, Error> {
-        let descriptions = client.indexes(&self.entity_type)?.unwrap_or_default();
+        let descriptions = client.indexes(&self.entity_type)?;
         let mut find = Find::new();
         for condition in &self.conditions {
             condition.warn_of_unknown_operator();
