@@ -148,7 +148,6 @@ impl Entities {
                             let imported = self.import(turn, key, part)?;
                             turn.reply(Outcome::Ok(imported.name()).encode());
                         }
-                        _ => unreachable!("the protocol's crate has the same version"),
                     }
                     return Ok(());
                 }

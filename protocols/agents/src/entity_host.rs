@@ -307,7 +307,6 @@ impl EntityHost {
                 Some(agent) => self.listings.indexes(cx, server, waiter, agent)?,
                 None => return Ok(Some(unknown_type(server.directory(), waiter, name))),
             },
-            _ => unreachable!("the protocol's crate has the same version"),
         }
         Ok(None)
     }

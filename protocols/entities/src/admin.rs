@@ -17,7 +17,6 @@ const SCRUB: &str = "scrub";
 
 /// What the log of a shard does for an operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum AdminCommand<'a> {
     /// Cancels a timer, send or background task.
     Abort {
@@ -83,7 +82,6 @@ impl fmt::Display for AdminCommand<'_> {
 
 /// An operator's request, without its tag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum AdminRequest<'a> {
     /// A command for an entity of this type.
     Entity(&'a str, AdminCommand<'a>),
@@ -136,7 +134,6 @@ impl<'a> AdminRequest<'a> {
 
 /// The servers that have yet to finish an [`AdminRequest::Scrub`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ScrubProgress {
     /// Those that are at it.
     pub working: Vec<u32>,

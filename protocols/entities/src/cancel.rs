@@ -8,7 +8,6 @@ const WORD: &str = "cancel\t";
 /// Ends an open query, and does nothing to any other request. A server that does not know this
 /// request answers `invalid`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Cancel<'a> {
     /// What its own reply repeats.
     pub tag: &'a str,

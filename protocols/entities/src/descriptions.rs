@@ -18,7 +18,6 @@ const OUTDATED: &str = "outdated";
 
 /// What an indexed field means to the code that declares it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub struct Description {
     /// The field.
     pub field: String,
@@ -74,7 +73,6 @@ impl fmt::Display for Description {
 
 /// A request about descriptions, without its tag.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum IndexRequest<'a> {
     /// Describes the indexes of a supervisor's next declaration.
     Describe(Vec<Description>),

@@ -49,7 +49,6 @@ impl EntityHost {
                 }
                 self.submit(cx, server, waiter, &request)?;
             }
-            _ => unreachable!("the protocol's crate has the same version"),
         }
         Ok(None)
     }
