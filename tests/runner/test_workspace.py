@@ -26,9 +26,8 @@ class DefaultMembers(unittest.TestCase):
     def test_each_published_crate_is_offered_to_users_or_says_that_it_is_internal(self):
         table = re.search(r"## Which crates to use(.*?)\n## ", (ROOT / "docs/start/concepts.md").read_text(), re.DOTALL)
         for package in self.selected:
-            front_page = Path(package["manifest_path"]).with_name("src").joinpath("lib.rs").read_text()
-            # .ci/semver looks for the same words.
-            is_internal = "**This crate is internal.**" in front_page
+            readme = Path(package["manifest_path"]).with_name("README.md").read_text()
+            is_internal = "This is an internal crate" in readme
             self.assertNotEqual(f"`{package['name']}`" in table[1], is_internal, package["name"])
 
     def test_cargo_run_finds_one_program(self):
