@@ -15,7 +15,7 @@ use std::process::ExitCode;
 
 /// The maximum size of a key, certificate or revocation list file, in bytes.
 const MAX_FILE: usize = 16 << 20;
-/// The roles that can be given on the command line. `speak` is the former name of `write`.
+/// The roles that can be given on the command line. `speak` means `write`.
 pub(super) const ROLES: [&str; 4] = ["read", "write", "admin", "speak"];
 
 /// Create TLS certificates for a grid, if you have no certificate authority yet.
