@@ -257,9 +257,6 @@ pub(crate) struct Clients {
     /// Whether a client may have become able to continue since the node began its last pass over
     /// the wait list.
     pub(crate) needs_another_pass: bool,
-    /// Whether to treat clients as the releases without a memory budget did, to replay their
-    /// recordings.
-    pub(crate) is_legacy: bool,
     /// The clients that the current call has closed, of which the protocol has yet to be told.
     pub(crate) closed: Vec<Conn>,
 }
@@ -287,7 +284,6 @@ impl Clients {
             deferred: VecDeque::new(),
             waiting: WaitList::default(),
             needs_another_pass: false,
-            is_legacy: false,
             closed: Vec::new(),
         };
         clients.set_budget(CLIENT_MEMORY.max(clients.budget_for_one()));
@@ -687,7 +683,7 @@ impl Clients {
             .watch
             .checked_sub(length)
             .unwrap_or(self.limits.watch);
-        let shares = receivers.len() > FEW_CLIENTS && !self.is_legacy;
+        let shares = receivers.len() > FEW_CLIENTS;
         // The line in the feed, plain and as a frame.
         let mut spans = [None; 2];
         let prompt = self.prompt_receivers();

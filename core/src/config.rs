@@ -126,8 +126,8 @@ pub const MAX_SERVERS: u32 = 1024;
 /// [`Limits::text`] is lower. This lets operators change that limit in a rolling restart.
 pub const PEER_TEXT: usize = 16 << 20;
 
-/// The message size in bytes that a peer is assumed to accept if it announces no limit. Also the
-/// default of [`Limits::text`].
+/// The default of [`Limits::text`], and a good size for the parts of a large transfer between
+/// servers, in bytes.
 pub const SAFE_TEXT: usize = 64 << 10;
 
 /// The maximum length of a grid's name in bytes.

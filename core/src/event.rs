@@ -204,6 +204,8 @@ pub enum CloseReason {
     OtherGrid,
     /// The peer's grid has a different number of servers.
     OtherSize,
+    /// The peer's messages are older than [`Protocol::OLDEST_VERSION`](crate::Protocol::OLDEST_VERSION).
+    Outdated,
     /// An HTTP client, such as a web browser, connected to the clients' listener.
     Http,
     /// A TLS client connected to the clients' listener, which has no TLS.
@@ -220,7 +222,7 @@ pub enum CloseReason {
 
 impl CloseReason {
     /// All reasons, in the order of their discriminants.
-    pub const ALL: [Self; 27] = [
+    pub const ALL: [Self; 28] = [
         Self::Finished,
         Self::Broken,
         Self::Silent,
@@ -242,6 +244,7 @@ impl CloseReason {
         Self::OtherProtocol,
         Self::OtherGrid,
         Self::OtherSize,
+        Self::Outdated,
         Self::Http,
         Self::Tls,
         Self::Full,
@@ -275,6 +278,7 @@ impl CloseReason {
             Self::OtherProtocol => "other_protocol",
             Self::OtherGrid => "other_grid",
             Self::OtherSize => "other_size",
+            Self::Outdated => "outdated",
             Self::Http => "http",
             Self::Tls => "tls",
             Self::Full => "full",
@@ -300,6 +304,7 @@ impl CloseReason {
             | Self::OtherProtocol
             | Self::OtherGrid
             | Self::OtherSize
+            | Self::Outdated
             | Self::Http
             | Self::Tls => true,
             Self::Finished
@@ -343,6 +348,7 @@ impl fmt::Display for CloseReason {
             Self::OtherProtocol => "the peer runs another protocol",
             Self::OtherGrid => "the peer belongs to another grid",
             Self::OtherSize => "the peer's grid has another size",
+            Self::Outdated => "the peer must be upgraded",
             Self::Http => "an HTTP request: this is not a web server",
             Self::Tls => "a TLS handshake: this server has no TLS",
             Self::Full => "the limit of masters is reached",
@@ -354,13 +360,14 @@ impl fmt::Display for CloseReason {
 }
 
 /// Reasons that would flood the log: an absent peer is dialled many times a second, and a peer that
-/// is incompatible is reported once by [`NodeEvent::Incompatible`].
-const DEBUG_REASONS: [CloseReason; 5] = [
+/// is incompatible is reported once by [`NodeEvent::Incompatible`] or by a warning.
+const DEBUG_REASONS: [CloseReason; 6] = [
     CloseReason::Refused,
     CloseReason::DialTimeout,
     CloseReason::OtherProtocol,
     CloseReason::OtherGrid,
     CloseReason::OtherSize,
+    CloseReason::Outdated,
 ];
 /// Reasons that show that a limit was reached.
 const LIMIT_REASONS: [CloseReason; 4] = [

@@ -156,7 +156,6 @@ mod service_event;
 mod services;
 mod slots;
 mod timers;
-#[doc(hidden)]
 pub mod units;
 mod volumes;
 mod warning;

@@ -114,8 +114,6 @@ pub(crate) struct Link {
     pub(crate) resumes: Resumes,
     /// The version of the peer's messages, once its second line has arrived.
     pub(crate) messages: Option<u32>,
-    /// The largest message, in bytes, that may take the fast path without a check of peer limits.
-    pub(crate) fast_path_max: usize,
     /// The peer's suspicion timeout, if that is known. The longer one applies to the link.
     pub(crate) peer_suspicion: Duration,
     /// The number of bytes of the peer's broadcasts that triggers an immediate acknowledgement.
@@ -176,7 +174,6 @@ impl Link {
             has_hello: false,
             resumes: Resumes::Unknown,
             messages: None,
-            fast_path_max: 0,
             peer_suspicion: Duration::ZERO,
             ack_every: ACK_EVERY,
             began: 0,

@@ -35,9 +35,6 @@ use alloc::vec::Vec;
 use chatroom_machine::{ApiMisuse, Conn, Disconnect, Incoming};
 use chatroom_machine::{Duration, Instant};
 
-/// The number of this release.
-pub(crate) const RELEASE: &str = env!("CARGO_PKG_VERSION");
-
 /// A change that the mesh reports to the node, in the order in which it happened.
 #[derive(Clone, Copy, Debug, Hash)]
 pub(crate) enum Report {
@@ -108,8 +105,10 @@ struct Peer {
     /// The largest message that the peer accepts, in bytes, if known.
     max_message: Option<usize>,
     suspicion: Option<Duration>,
-    /// Whether the peer's last `hello` named another protocol or another grid.
+    /// Whether the peer's last `hello` named another protocol, another grid or an outdated version.
     incompatible: bool,
+    /// The version in that `hello`, if the peer was refused for it.
+    outdated: Option<u32>,
     /// When to dial next; `None` while linked or dialling, and for ids above this server's.
     redial: Option<Instant>,
     /// The upper bound of the next pause before a dial.
@@ -134,6 +133,7 @@ impl Peer {
             max_message: None,
             suspicion: None,
             incompatible: false,
+            outdated: None,
             redial: None,
             backoff: times.backoff_min,
         }
@@ -158,14 +158,11 @@ pub(crate) struct Mesh {
     word: &'static str,
     /// Whether messages may contain arbitrary bytes instead of one line of UTF-8.
     bytes: bool,
-    /// The release that `status` names.
-    pub(crate) release: &'static str,
-    /// The version of the protocol's messages.
-    pub(crate) messages: u32,
-    /// The version of messages from which a peer may have a grid of another size.
-    mixes_sizes_since: Option<u32>,
-    /// Whether the `hello` contains this server's limits.
-    pub(crate) announces_limits: bool,
+    /// The version of the protocol's messages, and the oldest that a peer may have.
+    version: u32,
+    oldest_version: u32,
+    /// Whether a peer may have a grid of another size.
+    mixes_sizes: bool,
     times: Times,
     limits: Limits,
     /// The effective size limit for client messages, in bytes: the lowest of this server's limit
@@ -216,9 +213,10 @@ pub(crate) struct Mesh {
 pub(crate) struct WireOptions {
     pub(crate) word: &'static str,
     pub(crate) version: u32,
+    pub(crate) oldest_version: u32,
     pub(crate) bytes: bool,
     pub(crate) resumes: bool,
-    pub(crate) mixes_sizes_since: Option<u32>,
+    pub(crate) mixes_sizes: bool,
 }
 
 impl Mesh {
@@ -235,10 +233,9 @@ impl Mesh {
             resumes: wire_options.resumes && config.incarnation != 0,
             word: wire_options.word,
             bytes: wire_options.bytes,
-            release: RELEASE,
-            messages: wire_options.version,
-            mixes_sizes_since: wire_options.mixes_sizes_since,
-            announces_limits: true,
+            version: wire_options.version,
+            oldest_version: wire_options.oldest_version,
+            mixes_sizes: wire_options.mixes_sizes,
             rollback: stores.then(RollbackDetector::default),
             times: config.times.clone(),
             limits: config.limits.clone(),
@@ -354,14 +351,6 @@ impl Mesh {
         let link = self.peers.get(peer as usize).and_then(|peer| peer.link);
         let link = link.and_then(|conn| self.links[conn.slot()].as_ref());
         link.and_then(|link| link.messages).unwrap_or(0)
-    }
-
-    pub(crate) fn is_older_than(&self, release: [u32; 3]) -> bool {
-        let numbers = self.release.split('.');
-        self.release != RELEASE
-            && numbers
-                .map_while(|number| number.parse::<u32>().ok())
-                .lt(release)
     }
 
     pub(crate) const fn up_count(&self) -> usize {

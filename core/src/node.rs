@@ -114,13 +114,20 @@ impl<P: Protocol> Node<P> {
     /// [`ConfigError`] names a value of `config` that is out of bounds.
     pub fn new(config: Config<P::Options>) -> Result<Self, ConfigError> {
         const { assert!(wire::is_word(P::WORD), "this word cannot begin messages") };
+        const {
+            assert!(
+                P::OLDEST_VERSION <= P::VERSION,
+                "servers would refuse each other"
+            )
+        };
         Self::check(&config)?;
         let wire_options = WireOptions {
             word: P::WORD,
             version: P::VERSION,
+            oldest_version: P::OLDEST_VERSION,
             bytes: P::BYTES,
             resumes: P::RESUMES,
-            mixes_sizes_since: P::MIXES_SIZES_SINCE,
+            mixes_sizes: P::MIXES_SIZES,
         };
         // A host of services needs no rollback detection, because each service has its own.
         let has_files = !P::VOLUMES.is_empty() && !P::HOSTS;
@@ -192,48 +199,29 @@ impl<P: Protocol> Node<P> {
     }
 
     /// Checks a budget for [`with_client_memory`](Self::with_client_memory).
-    #[doc(hidden)]
+    ///
+    /// # Errors
+    /// As that method.
     pub fn check_client_memory(limits: &Limits, bytes: usize) -> Result<(), ConfigError> {
         let longest = P::longest_command(limits).max(P::longest_frame(limits));
         let least = (longest as u64).saturating_mul(4);
         ConfigError::limit("client-memory", bytes as u64, least, 1 << 42)
     }
 
-    /// Disables the client memory budget and reserved slots, so that recordings from releases
-    /// without them can be replayed. Must be called before the node starts.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn without_client_budget(mut self) -> Self {
-        self.inner.clients.set_budget(usize::MAX);
-        self.inner.clients.is_legacy = true;
-        self
-    }
-
     /// Sends every reply as a frame, for a protocol that has no framing option and checks
     /// [`Context::frames_replies`](crate::Context::frames_replies) instead.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_framed_replies(mut self) -> Self {
         self.inner.clients.frames_replies = true;
         self
     }
 
-    /// Disables rollback detection and announces message version 0, which leaves a model checker
-    /// fewer interleavings to search. Must be called before any other method.
+    /// Disables rollback detection, which leaves a model checker fewer interleavings to search.
+    /// Must be called before any other method.
     #[doc(hidden)]
     #[must_use]
     pub fn without_witness(mut self) -> Self {
         self.inner.mesh.rollback = None;
-        self.inner.mesh.messages = 0;
-        self
-    }
-
-    /// Omits the limits from the server's `hello`, so that recordings from a release that announced
-    /// no limits can be replayed. Must be called before any other method.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn without_limits(mut self) -> Self {
-        self.inner.mesh.announces_limits = false;
         self
     }
 
@@ -242,17 +230,6 @@ impl<P: Protocol> Node<P> {
     #[must_use]
     pub const fn without_watching_space(mut self) -> Self {
         self.inner.watches_space = false;
-        self
-    }
-
-    /// Makes the server report an earlier `release` in its status and announce that release's
-    /// message `version`, so that recordings from that release can be replayed. Must be called
-    /// before any other method.
-    #[doc(hidden)]
-    #[must_use]
-    pub const fn with_release(mut self, release: &'static str, version: u32) -> Self {
-        self.inner.mesh.release = release;
-        self.inner.mesh.messages = version;
         self
     }
 
@@ -296,7 +273,6 @@ impl<P: Protocol> Node<P> {
     }
 
     /// Returns a number that changes whenever a handler of the protocol runs.
-    #[doc(hidden)]
     #[must_use]
     pub const fn protocol_changes(&self) -> u64 {
         self.inner.protocol.state.changes()
@@ -352,8 +328,11 @@ impl<P: Protocol> Node<P> {
             .volumes
             .is_stalled()
             .then_some(Warning::DiskStalled);
-        let own = disk.into_iter().chain(self.inner.mesh.limit_warnings());
-        own.chain(self.inner.protocol.state.warnings()).collect()
+        disk.into_iter()
+            .chain(self.inner.mesh.version_warnings())
+            .chain(self.inner.mesh.limit_warnings())
+            .chain(self.inner.protocol.state.warnings())
+            .collect()
     }
 
     /// Iterates over the sessions with the peers that are up, by ascending id.

@@ -94,14 +94,13 @@ pub trait Protocol: Sized {
     /// the peer's version understands: see [`peer_version`](Self::peer_version).
     const VERSION: u32 = 0;
 
-    /// Returns what [`VERSION`](Self::VERSION) was in an earlier `release` of this library, whose
-    /// recordings must still replay.
-    #[doc(hidden)]
-    #[must_use]
-    fn version_in(release: &str) -> u32 {
-        let _ = release;
-        Self::VERSION
-    }
+    /// The oldest [`VERSION`](Self::VERSION) that a peer may announce. The node closes the link of
+    /// an older peer before any of its messages is delivered, and reports that peer with
+    /// [`Warning::OutdatedPeer`]. A peer that sends no `hello` announces nothing, and is accepted.
+    ///
+    /// A session begins just before the `hello` is read, so the first link of an older peer still
+    /// causes calls of [`peer_up`](Self::peer_up) and [`peer_down`](Self::peer_down).
+    const OLDEST_VERSION: u32 = 0;
 
     /// Whether a session resumes after its link breaks, provided that neither server has restarted.
     /// Every [broadcast](Context::broadcast) then arrives exactly once, as long as the sender
@@ -121,10 +120,9 @@ pub trait Protocol: Sized {
     /// servers is fixed at the start.
     const RESIZES: bool = false;
 
-    /// The first [`VERSION`](Self::VERSION) in which two servers connect even if they disagree on
-    /// the number of servers, as during a rolling restart that adds a server. Set this only if no
-    /// quorum depends on that number.
-    const MIXES_SIZES_SINCE: Option<u32> = None;
+    /// Whether two servers connect even if they disagree on the number of servers, as during a
+    /// rolling restart that adds a server. Set this only if no quorum depends on that number.
+    const MIXES_SIZES: bool = false;
 
     /// Whether a server may start with files written in a grid of another size. If false, a server
     /// with a non-zero [`Config::incarnation`] refuses to start when the grid's size has changed.
@@ -720,21 +718,6 @@ impl<E> Context<'_, E> {
         self.mesh.version_of(peer)
     }
 
-    /// Returns the message version that this server announces: [`Protocol::VERSION`], unless the
-    /// server is replaying a recording from an earlier release.
-    #[doc(hidden)]
-    #[must_use]
-    pub const fn own_version(&self) -> u32 {
-        self.mesh.messages
-    }
-
-    /// Returns whether the server replays a recording of a release before this one.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn is_older_than(&self, release: [u32; 3]) -> bool {
-        self.mesh.is_older_than(release)
-    }
-
     /// Returns whether this server has lost its disk: it started empty, but a peer remembers an
     /// earlier state. The server may then have forgotten promises to its peers. The value changes
     /// only during a handshake, just before [`Protocol::peer_version`] is called.
@@ -744,15 +727,7 @@ impl<E> Context<'_, E> {
         rollback.is_some_and(|detector| detector.has_lost_files)
     }
 
-    /// Returns a message size in bytes that every peer accepts, whatever its configuration. Split
-    /// large transfers into messages of at most this size. The value changes only during a
-    /// handshake, just before [`Protocol::peer_version`] is called.
-    #[must_use]
-    pub fn safe_text(&self) -> usize {
-        self.mesh.safe_message_size()
-    }
-
-    /// Returns the status fields that every server has: `id=0 servers=3 version=0.1.1 up=[0,1,2]
+    /// Returns the status fields that every server has: `id=0 servers=3 version=0.2.0 up=[0,1,2]
     /// linked-s=[-,12,5] round-trip-us=[-,213,41007]
     /// lag-bytes=[-,0,96]`, followed by [`clients=[…]`](crate::Config::clients) if that is known.
     ///
@@ -961,7 +936,6 @@ impl<E> Context<'_, E> {
     }
 
     /// Returns whether every reply is a frame: see [`Protocol::frames_replies`].
-    #[doc(hidden)]
     #[must_use]
     pub fn frames_replies(&self) -> bool {
         self.clients.frames_replies
@@ -1184,7 +1158,7 @@ fn status(mesh: &Mesh, now: Instant) -> String {
              lag-bytes=[{}]{clients}",
         mesh.id(),
         mesh.servers(),
-        mesh.release,
+        env!("CARGO_PKG_VERSION"),
         up.join(","),
         linked.join(","),
         trips.join(","),

@@ -25,6 +25,18 @@ pub enum Warning {
         /// The peer's suspicion timeout.
         suspicion: Duration,
     },
+    /// A peer's links are refused, because its messages are older than
+    /// [`Protocol::OLDEST_VERSION`](crate::Protocol::OLDEST_VERSION).
+    OutdatedPeer {
+        /// The peer's id.
+        peer: u32,
+        /// The name of the protocol.
+        word: &'static str,
+        /// The version of the peer's messages.
+        version: u32,
+        /// The oldest version that this server accepts.
+        oldest: u32,
+    },
     /// A peer does not run one of this server's [services](crate::Services), or runs a different
     /// protocol under that service's name.
     NoService {
@@ -66,6 +78,17 @@ impl fmt::Display for Warning {
                 f,
                 "peer {peer} has another suspicion timeout, {suspicion}: the longer one applies to its \
                  link"
+            ),
+            Self::OutdatedPeer {
+                peer,
+                word,
+                version,
+                oldest,
+            } => write!(
+                f,
+                "peer {peer} is refused, because it has version {version} of the protocol {word:?} and \
+                 this server needs at least version {oldest}: stop that peer, and start it with this \
+                 server's release"
             ),
             Self::NoService { peer, service } => {
                 write!(f, "peer {peer} does not run the service {service}")

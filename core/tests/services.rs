@@ -21,6 +21,8 @@ struct Shop {
 
 impl Protocol for Shop {
     const WORD: &'static str = "shop";
+    const VERSION: u32 = 3;
+    const OLDEST_VERSION: u32 = 2;
     const GREETS: bool = true;
     const VOLUMES: &'static [Volume] = &[Volume {
         name: "orders",
@@ -338,6 +340,31 @@ fn only_invalid_messages_end_a_link() {
             server.seen
         );
     }
+}
+
+#[test]
+fn a_service_refuses_an_outdated_peer() {
+    let mut server = Server::new(2);
+    let link = server
+        .node
+        .handle_accepted(server.now, LINKS, Incoming::default());
+    let link = link.expect("there is room");
+    server.say(link, "ping 1\nhello services 1 2 9\n");
+    server.say(link, "services 1 has tea shop cake shop\n");
+    for (channel, name, version) in [(7, "tea", 1), (8, "cake", 2)] {
+        server.say(link, &format!("services 1 open {channel} {name}\n"));
+        let body = format!("{channel} ping 1\nhello shop 1 2 9 messages={version}\n\n");
+        server.say(link, &format!("services 1 \n{}-{body}", body.len()));
+    }
+    let seen = server.take();
+    assert!(seen.contains("end 7") && !seen.contains("end 8"), "{seen}");
+    let warning = chatroom_core::Warning::OutdatedPeer {
+        peer: 1,
+        word: "shop",
+        version: 1,
+        oldest: 2,
+    };
+    assert_eq!(server.node.machine().warnings(), [warning]);
 }
 
 #[test]

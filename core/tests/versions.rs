@@ -5,16 +5,18 @@ use chatroom_core::{
     CloseReason, Config, Context, LINKS, Limits, NoEvent, Node, Protocol, Receipt,
 };
 use chatroom_machine::{Checked, Checks, Conn, Incoming, Instant, Machine, Side};
+use chatroom_test_drivers::Solo;
 
 /// Records what it is told, with the version that the peer has at that moment.
 #[derive(Clone, Debug, Hash)]
-struct Recorder<const RESUMES: bool> {
+struct Recorder<const RESUMES: bool, const OLDEST: u32 = 0> {
     calls: Vec<String>,
 }
 
-impl<const RESUMES: bool> Protocol for Recorder<RESUMES> {
+impl<const RESUMES: bool, const OLDEST: u32> Protocol for Recorder<RESUMES, OLDEST> {
     const WORD: &'static str = "say";
     const VERSION: u32 = 7;
+    const OLDEST_VERSION: u32 = OLDEST;
     const RESUMES: bool = RESUMES;
     type Event = NoEvent;
     type Options = ();
@@ -160,4 +162,58 @@ fn hello_announces_the_version() {
         sent.starts_with("ping 0\nhello say 1 3 1 resume messages=7 limits="),
         "{sent}"
     );
+}
+
+type Demanding = Solo<Node<Recorder<false, 6>>>;
+
+/// Returns server 0, which needs version 6 of its peers.
+fn demanding() -> Demanding {
+    let mut config = Config::new(0, 3);
+    config.incarnation = 1;
+    Solo::started(Node::new(config).expect("within bounds"))
+}
+
+/// Lets server 2 dial, greet with `hello` and send a message. Returns whether the link stays open.
+fn is_served(server: &mut Demanding, hello: &str) -> bool {
+    let link = server.accept(LINKS);
+    server.bytes(link, format!("ping 2\n{hello}say 2 a\n").as_bytes());
+    let answer = server.read(link);
+    assert!(answer.contains(" messages=7 "), "{answer}");
+    server.open.contains(&link)
+}
+
+#[test]
+fn an_outdated_peer_is_refused_with_one_warning_until_it_is_upgraded() {
+    for (hello, version) in [
+        ("hello say 1 3 9 messages=5\n", 5),
+        ("hello say 1 3 9\n", 0),
+    ] {
+        let mut server = demanding();
+        let expected = format!(
+            "peer 2 is refused, because it has version {version} of the protocol \"say\" and this \
+             server needs at least version 6: stop that peer, and start it with this server's release"
+        );
+        for _ in 0..3 {
+            assert!(!is_served(&mut server, hello));
+            let warnings = server.server.warnings();
+            let texts: Vec<_> = warnings.iter().map(ToString::to_string).collect();
+            assert_eq!(texts, [&*expected]);
+        }
+        // Only its first link began a session, and none delivered a message.
+        assert_eq!(server.server.protocol().calls, ["up 0", "down 0"]);
+
+        assert!(is_served(&mut server, "hello say 1 3 10 messages=6\n"));
+        assert_eq!(server.server.warnings(), []);
+        assert_eq!(
+            server.server.protocol().calls[2..],
+            ["up 6", "version 6", "a 6"]
+        );
+    }
+}
+
+#[test]
+fn a_peer_without_hello_is_never_outdated() {
+    let mut server = demanding();
+    assert!(is_served(&mut server, ""));
+    assert_eq!(server.server.protocol().calls, ["up 0", "version 0", "a 0"]);
 }

@@ -9,7 +9,7 @@ use core::fmt;
 pub enum Role {
     /// May send queries that change nothing.
     Read,
-    /// The role `write`, formerly `speak`. May send all commands except administrative ones, such
+    /// The role `write`. May send all commands except administrative ones, such
     /// as those that crash a server or change the membership.
     Speak,
     /// May send every command.
@@ -20,7 +20,7 @@ impl Role {
     /// All roles, in order of increasing permissions.
     pub const ALL: [Self; 3] = [Self::Read, Self::Speak, Self::Admin];
 
-    /// Parses the name of a role: `read`, `write` or `admin`, or `speak`, the former name of
+    /// Parses the name of a role: `read`, `write` or `admin`, or `speak`, as certificates spell
     /// `write`.
     #[must_use]
     pub fn from_name(name: &str) -> Option<Self> {
@@ -33,7 +33,7 @@ impl Role {
     }
 
     /// Returns the role's name in certificates and error replies. The role `write` is spelt `speak`
-    /// there, because early 0.1.0 releases accept only that name and recordings contain it.
+    /// there.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {

@@ -227,7 +227,7 @@ fn try_download(
             break;
         }
     }
-    let all = Sessions::<KeyValue>::restore_bytes(&snapshot).ok_or_else(unexpected)?;
+    let all = Sessions::<KeyValue>::restore(&snapshot).ok_or_else(unexpected)?;
     Ok(Some(Snapshot {
         store: all.service().clone(),
         server,

@@ -58,27 +58,12 @@ fn replay_one<P: Protocol>(
         recorded_by = version;
         unknown = settings::unknown(header);
         let mut server = Node::<P>::new(config).map_err(|error| error.to_string())?;
-        let number = recorded_by.split('+').next();
-        let mut releases = reserved::RELEASES.iter().copied();
-        if let Some((release, of_agents)) = releases.find(|(known, _)| Some(*known) == number) {
-            let messages = if reserved::has_agents(header) {
-                of_agents
-            } else {
-                P::version_in(release)
-            };
-            server = server.with_release(release, messages);
-        }
-        Ok(if recorded_by == settings::WITHOUT_LIMITS {
-            server.without_limits().without_client_budget()
-        } else if recorded_by.ends_with(settings::WITHOUT_BUDGET) {
-            server.without_client_budget()
-        } else if let Some(bytes) = settings::client_memory(header)? {
-            server
+        if let Some(bytes) = settings::client_memory(header)? {
+            server = server
                 .with_client_memory(bytes)
-                .map_err(|error| error.to_string())?
-        } else {
-            server
-        })
+                .map_err(|error| error.to_string())?;
+        }
+        Ok(server)
     });
     let mut what = match replayed {
         Ok(report) => return Ok(Ok(report)),

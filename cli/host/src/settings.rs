@@ -8,20 +8,11 @@ use clap::{Args, ValueEnum};
 use std::fmt::Write;
 use std::str::FromStr;
 
-/// The program's version, as written to the header of a recording. The suffix distinguishes it from
-/// earlier releases, such as [`WITHOUT_LIMITS`].
-pub const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), "+budget");
-
-/// The version suffix of the second 0.1.0 release, whose servers announced their limits, but had no
-/// memory budget for clients and no connection slots for operators.
-pub(crate) const WITHOUT_BUDGET: &str = "+limits";
+/// The program's version, as written to the header of a recording.
+pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// The name of the memory budget for clients, as an option and in the header of a recording.
 pub(crate) const CLIENT_MEMORY: &str = "max-client-memory";
-
-/// The version in the recordings of the first 0.1.0 release, whose servers did not announce their
-/// limits to peers. A replay of its recordings must leave out that announcement too.
-pub const WITHOUT_LIMITS: &str = "0.1.0";
 
 /// The maximum of every timeout and interval, in milliseconds. The core has the same bound.
 const HOUR: u64 = 3_600_000;

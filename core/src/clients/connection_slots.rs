@@ -77,7 +77,7 @@ impl Clients {
     pub(crate) fn request_slot(&mut self, out: &mut Outputs, request: SlotRequest<'_>) -> bool {
         let SlotRequest { conn, owes, .. } = request;
         let now = out.now;
-        let is_operator = request.is_operator && !self.is_legacy;
+        let is_operator = request.is_operator;
         if self.use_slot(now, conn) || self.assign_slot(out, conn, is_operator) {
             return true;
         }
@@ -89,7 +89,7 @@ impl Clients {
         let delays_operators = client.slot == Some(Slot::Reserved)
             || !is_operator && self.waiting.queue(Wait::Slot).len() >= MAX_WAITING;
         let has_idle = self.evictable(now, is_operator, owes).is_some();
-        if delays_operators && !has_idle && !self.is_owed(conn, owes) && !self.is_legacy {
+        if delays_operators && !has_idle && !self.is_owed(conn, owes) {
             self.refuse_slot(out, conn);
             return false;
         }
@@ -146,7 +146,7 @@ impl Clients {
     /// yet, by the number of free slots, unless that limit is configured below its default.
     /// Thousands of clients may connect together and take a while to send their first commands.
     pub(super) fn lend_free_slots(&self, out: &mut Outputs) {
-        if self.limits.unidentified >= Limits::default().unidentified && !self.is_legacy {
+        if self.limits.unidentified >= Limits::default().unidentified {
             out.gate(Owner::Clients).extra_room = self.limits.masters - self.slots.in_use;
         }
     }
@@ -188,13 +188,9 @@ impl Clients {
 
     fn refuse_slot(&mut self, out: &mut Outputs, conn: Conn) {
         let slots = self.limits.masters;
-        // Released programs may match the sentence, so the option follows it.
-        let option = if self.is_legacy {
-            ""
-        } else {
-            ", or raise --max-clients"
-        };
-        let why = format!("all {slots} places for masters are taken: try again later{option}");
+        let why = format!(
+            "all {slots} places for masters are taken: try again later, or raise --max-clients"
+        );
         self.dismiss(out, conn, CloseReason::Full, ErrorCode::Unavailable, &why);
     }
 
@@ -232,8 +228,7 @@ impl Clients {
         // The reply that a half-closed client awaits may never come, and its process may be gone,
         // so neither that reply nor the pause for it prevents eviction.
         let has_input = client.paused && !(client.awaits_reply && client.unprocessed.is_empty());
-        let is_owed =
-            || client.held > 0 || !client.finished && !self.is_legacy && owes(client.conn);
+        let is_owed = || client.held > 0 || !client.finished && owes(client.conn);
         client.slot == Some(Slot::Regular)
             && client.last_active + IDLE <= now
             && (!client.queued.is_empty() || !client.watching && !has_input && !is_owed())
@@ -269,7 +264,7 @@ impl Clients {
         }
         idle.sort_by_cached_key(|client| (Reverse(held[&client.source]), client.last_active));
         self.slots.idle = idle.iter().rev().map(|client| client.conn).collect();
-        let is_costly = self.slots.in_use > FEW_CLIENTS && !self.is_legacy;
+        let is_costly = self.slots.in_use > FEW_CLIENTS;
         self.slots.next_search = is_costly.then_some(now + PLACE_TIMEOUT);
     }
 

@@ -20,9 +20,7 @@ impl Clients {
     /// Returns how many receivers of a new line may get it without delay. None may overtake the
     /// clients that wait, or a steady stream of lines would starve those.
     pub(super) fn prompt_receivers(&self) -> usize {
-        if self.is_legacy {
-            usize::MAX
-        } else if self.deferred.is_empty() {
+        if self.deferred.is_empty() {
             CLIENTS_PER_CALL
         } else {
             0

@@ -1,8 +1,8 @@
 //! Dials the peers with lower ids. The backoff between attempts grows with failures, with
 //! short-lived sessions, and with the number of missing peers.
 //!
-//! A peer that runs another protocol or belongs to another cluster is dialled every 700 ms. For
-//! other peers, the delay is drawn at random between half of a bound (about seven eighths, if many
+//! A peer that is incompatible, for example because it runs another protocol, is dialled every 700 ms.
+//! For other peers, the delay is drawn at random between half of a bound (about seven eighths, if many
 //! peers are missing) and the full bound. By default the bound is:
 //! - 10 ms, doubling to 80 ms, and reset to 10 ms once a session has lasted 250 ms;
 //! - up to 400 ms while sessions are shorter than that;

@@ -25,7 +25,7 @@ impl Mesh {
         };
         if let Role::Peer(peer) = link.role
             && let Some(body @ [_, ..]) = line.strip_prefix(&link.expected_prefix[..])
-            && body.len() <= link.fast_path_max
+            && body.len() <= self.limits.message()
             && is_clean()
         {
             link.received.count += 1;
@@ -52,7 +52,7 @@ impl Mesh {
         let bytes = &bytes[..before_ack.min(bytes.len() as u64) as usize];
         Some((
             peer,
-            Run::new(bytes, &link.expected_prefix, link.fast_path_max)?,
+            Run::new(bytes, &link.expected_prefix, self.limits.message())?,
         ))
     }
 
@@ -143,7 +143,7 @@ impl Mesh {
         let Line::Message(_, body) = line else {
             return Ok(None);
         };
-        self.check_length(conn, sender, body.len())?;
+        self.check_length(body.len())?;
         if let Some(link) = self.links[conn.slot()].as_mut() {
             link.received.count += 1;
             link.received.offset += length;
@@ -168,7 +168,7 @@ impl Mesh {
         let Some((b'\n', body @ [_, ..])) = frame.split_last() else {
             return Err(CloseReason::Malformed);
         };
-        self.check_length(conn, peer, body.len())?;
+        self.check_length(body.len())?;
         if let Some(link) = self.links[conn.slot()].as_mut() {
             let before = link.expected_prefix.len() + wire::frame_start(body.len()).len();
             link.received.count += 1;
@@ -178,6 +178,13 @@ impl Mesh {
             }
         }
         Ok(Some((peer, body)))
+    }
+
+    fn check_length(&self, length: usize) -> Result<(), CloseReason> {
+        if length > self.limits.message() {
+            return Err(CloseReason::TooLong);
+        }
+        Ok(())
     }
 
     /// Handles a line that is neither a `ping` nor a message.

@@ -17,6 +17,7 @@ use crate::outputs::Outputs;
 use crate::rollback::{RollbackDetector, VersionReport};
 use crate::send_log::BLOCK;
 use crate::timers::Timer;
+use crate::warning::Warning;
 use crate::wire::{self, Hello, Position};
 use alloc::format;
 use alloc::vec::Vec;
@@ -47,8 +48,8 @@ impl Mesh {
                 servers: self.servers,
                 grid: (!self.grid.is_empty()).then_some(&*self.grid),
                 incarnation: self.incarnation,
-                messages: self.messages,
-                peer_limits: self.announces_limits.then(|| self.peer_limits()),
+                messages: self.version,
+                peer_limits: Some(self.peer_limits()),
                 resumes: self.resumes,
                 disk_version: self.rollback.as_ref().map(RollbackDetector::report),
                 seen: self
@@ -71,10 +72,10 @@ impl Mesh {
         if !self.grid.is_empty() && *name != *self.grid {
             return Some(CloseReason::OtherGrid);
         }
-        let may_differ = self.id < hello.servers
-            && self
-                .mixes_sizes_since
-                .is_some_and(|version| hello.messages >= version);
+        if hello.messages < self.oldest_version {
+            return Some(CloseReason::Outdated);
+        }
+        let may_differ = self.mixes_sizes && self.id < hello.servers;
         (hello.servers != self.servers && !may_differ).then_some(CloseReason::OtherSize)
     }
 
@@ -91,10 +92,12 @@ impl Mesh {
         let incompatible = self.incompatibility(hello);
         let known = &mut self.peers[peer as usize];
         let was_incompatible = core::mem::replace(&mut known.incompatible, incompatible.is_some());
+        known.outdated = (incompatible == Some(CloseReason::Outdated)).then_some(hello.messages);
         let Some(reason) = incompatible else {
             return Ok(true);
         };
-        if !was_incompatible {
+        // An outdated peer is reported by a warning, which lasts until the peer is upgraded.
+        if !was_incompatible && known.outdated.is_none() {
             out.emit(NodeEvent::Incompatible {
                 peer,
                 word: hello.word.into(),
@@ -104,6 +107,18 @@ impl Mesh {
         }
         self.refuse(out, conn, peer, reason)?;
         Ok(false)
+    }
+
+    /// Returns a warning for each peer that was refused for its version.
+    pub(crate) fn version_warnings(&self) -> impl Iterator<Item = Warning> {
+        (0..).zip(&self.peers).filter_map(|(peer, known)| {
+            Some(Warning::OutdatedPeer {
+                peer,
+                word: self.word,
+                version: known.outdated?,
+                oldest: self.oldest_version,
+            })
+        })
     }
 
     /// Ends a link with `peer` for `reason` once this server's `hello` is sent, from which the peer
@@ -209,6 +224,7 @@ impl Mesh {
         let known = &mut self.peers[peer as usize];
         known.sends_hello = false;
         known.incompatible = false;
+        known.outdated = None;
         known.incarnation = 0;
         known.received = None;
         self.retain_from(peer, None);

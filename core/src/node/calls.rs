@@ -289,8 +289,7 @@ impl AnyNode<'_> {
     /// This call must cause no output, so a timer lets the protocol act on it.
     pub(super) fn handle_free_space(&mut self, now: Instant, bytes: u64) {
         self.volumes.set_free_space(bytes);
-        let watches = self.watches_space && !self.mesh.is_older_than([0, 1, 6]);
-        if self.features.flushes && watches && self.phase != Phase::Halted {
+        if self.features.flushes && self.watches_space && self.phase != Phase::Halted {
             self.out.timers.set(Timer::Space, Some(now));
         }
     }

@@ -5,6 +5,7 @@ use super::{Node, Phase};
 use crate::counters::{NamedGauge, ProtocolGauge};
 use crate::protocol::Protocol;
 use crate::service_event::ServiceEvent;
+use crate::warning::Warning;
 use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_machine::{Instant, Machine, Mapped};
@@ -17,6 +18,9 @@ pub(crate) trait Hosted: Machine<Event = ServiceEvent> + Send {
 
     /// See [`Node::unready`].
     fn unready(&self) -> Option<String>;
+
+    /// Returns a warning for each peer that the service has refused for its version.
+    fn version_warnings(&self) -> Vec<Warning>;
 
     /// See [`Protocol::gauges`] and [`Protocol::named_gauges`].
     fn gauges(&self) -> Vec<ProtocolGauge>;
@@ -45,6 +49,10 @@ where
 
     fn unready(&self) -> Option<String> {
         self.machine().unready()
+    }
+
+    fn version_warnings(&self) -> Vec<Warning> {
+        self.machine().inner.mesh.version_warnings().collect()
     }
 
     fn gauges(&self) -> Vec<ProtocolGauge> {

@@ -16,7 +16,6 @@ pub use options::ServiceList;
 use crate::config::{Config, ConfigError, Limits};
 use crate::counters::{NamedGauge, ProtocolGauge};
 use crate::event::CloseReason;
-use crate::mesh::RELEASE;
 use crate::node::{Hosted, LINKS, MASTERS, Node};
 use crate::protocol::{ClientCall, Context, Protocol, Receipt};
 use crate::service_event::ServiceEvent;
@@ -322,10 +321,7 @@ impl Services {
             config.incarnation += service.restarts;
         }
         // This cannot fail, because the same configuration was valid at the first start.
-        if let Ok(node) = config
-            .protocol
-            .node(index, &config, service.restarts, cx.mesh.release)
-        {
+        if let Ok(node) = config.protocol.node(index, &config, service.restarts) {
             service.node = node;
             service.ended = None;
             service.accepts = [true; 2];
@@ -401,7 +397,7 @@ impl Protocol for Services {
         let mut services = Vec::new();
         let mut refusal = None;
         for (index, name) in config.protocol.names().enumerate() {
-            match config.protocol.node(index, config, 0, RELEASE) {
+            match config.protocol.node(index, config, 0) {
                 Ok(node) => services.push(Service {
                     name: Arc::clone(name),
                     node,
@@ -459,14 +455,7 @@ impl Protocol for Services {
     }
 
     fn start(&mut self, cx: &mut Cx<'_>) {
-        let release = cx.mesh.release;
         for index in 0..self.services.len() {
-            // The host learns only after its creation that it replays an earlier release.
-            if release != RELEASE
-                && let Ok(node) = self.config.protocol.node(index, &self.config, 0, release)
-            {
-                self.services[index].node = node;
-            }
             self.start_service(cx, index);
         }
     }
@@ -611,7 +600,9 @@ impl Protocol for Services {
     }
 
     fn warnings(&self) -> Vec<Warning> {
-        self.differences().collect()
+        let nodes = self.running().map(|index| &self.services[index].node);
+        let outdated = nodes.flat_map(|node| node.version_warnings());
+        self.differences().chain(outdated).collect()
     }
 
     fn check_invariants(&self) {

@@ -36,7 +36,6 @@ trait AnyOptions: Send + Sync {
         config: &Config<ServiceList>,
         name: &str,
         restarts: u64,
-        release: &'static str,
     ) -> Result<Box<dyn Hosted>, ConfigError>;
 
     /// See [`Node::advice`].
@@ -82,10 +81,8 @@ where
         config: &Config<ServiceList>,
         name: &str,
         restarts: u64,
-        release: &'static str,
     ) -> Result<Box<dyn Hosted>, ConfigError> {
         let node = Node::<P>::new(self.config(config))?;
-        let node = node.with_release(release, P::version_in(release));
         let node = node.hosted(name, restarts);
         Ok(Box::new(Mapped::new(node, ServiceEvent::new)))
     }
@@ -173,16 +170,15 @@ impl ServiceList {
         advice
     }
 
-    /// Creates the node of a service that has restarted this many times, and behaves as in `release`.
+    /// Creates the node of a service that has restarted this many times.
     pub(super) fn node(
         &self,
         index: usize,
         config: &Config<Self>,
         restarts: u64,
-        release: &'static str,
     ) -> Result<Box<dyn Hosted>, ConfigError> {
         let Entry { name, options, .. } = &self.0[index];
-        options.node(config, name, restarts, release)
+        options.node(config, name, restarts)
     }
 }
 

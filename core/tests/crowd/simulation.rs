@@ -1,8 +1,7 @@
 //! Seeded crowds under small memory budgets. The oracle counts the bytes that went into the node
 //! and came out of it, and does not use the node's own accounts.
 
-use super::server::{LONGEST, Server, reply, start, with_budget};
-use chatroom_core::{Config, Node};
+use super::server::{LONGEST, Server, reply, with_budget};
 use chatroom_machine::{Conn, Disconnect, Duration, Machine, pieces};
 use std::ops::Range;
 
@@ -169,12 +168,6 @@ fn crowds_stay_within_the_budget() {
 
 #[test]
 fn server_that_ignores_the_budget_is_caught() {
-    let start = |_| {
-        start(
-            Node::new(Config::new(0, 1))
-                .unwrap()
-                .without_client_budget(),
-        )
-    };
+    let start = |_| with_budget(1 << 40);
     assert!(run(1, start).unwrap_err().starts_with("over budget"));
 }

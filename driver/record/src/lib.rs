@@ -72,8 +72,7 @@
 //!
 //! Files of versions 2 and 3 stay readable. Any change to the above is a new version, and the error
 //! for an unsupported version names it. Adding a tag is the exception, so that older releases can
-//! still read every file that does not use the new tag. The first 0.1.0 release does not know tag
-//! 15, and versions up to 0.1.2 do not know tag 16.
+//! still read every file that does not use the new tag.
 
 #![forbid(unsafe_code)]
 

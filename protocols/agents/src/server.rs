@@ -215,7 +215,7 @@ impl Protocol for Agents {
     const VERSION: u32 = frame::VERSION;
     const BYTES: bool = true;
     const RESIZES: bool = true;
-    const MIXES_SIZES_SINCE: Option<u32> = Some(0);
+    const MIXES_SIZES: bool = true;
     const FRAMES: bool = true;
     const FLUSHES: bool = true;
     const VOLUMES: &'static [Volume] = &[Volume {

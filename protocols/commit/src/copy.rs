@@ -83,7 +83,7 @@ impl<R: Rules> Commit<R> {
         if self.mode != Mode::Member
             && let Some(status) = self.statuses.get(&from).cloned()
         {
-            if !donor && self.awaits_merge(cx, from, status.grid) {
+            if !donor && self.awaits_merge(cx, status.grid) {
                 // The admission rests on an outdated status.
                 return self.when_durable(cx, Deferred::SendStatus(Some(from)));
             }

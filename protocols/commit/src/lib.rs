@@ -152,7 +152,7 @@ use crate::copy::Incoming;
 use crate::deferred::Deferred;
 use crate::journal::SNAPSHOT;
 use crate::ledger::Ledger;
-use crate::merge::{MERGES_SINCE, Merge, SEALS_SINCE, is_bookmark};
+use crate::merge::{Merge, is_bookmark};
 use crate::message::Status;
 use crate::participant::EarlyInstall;
 use crate::words::to_line;
@@ -210,7 +210,6 @@ fn send_status<P>(
 }
 
 /// The error for a request whose coordinator died before it answered.
-#[doc(hidden)]
 pub const OUTCOME_UNKNOWN: &str = "the outcome is unknown: use get SONG to check";
 /// Once this many requests wait at a server, including those that it has forwarded to the
 /// coordinator, it answers further `add` and `delete` commands of its clients with an error.
@@ -334,10 +333,6 @@ pub struct Commit<R = Sound> {
     forwards: u64,
     /// A playlist that is being received.
     incoming: Option<Incoming>,
-    /// Whether groups merge, and whether with seals and bookmarks. The replay of an earlier release
-    /// does without what that lacked.
-    merges: bool,
-    seals: bool,
     merge: Option<Merge>,
     /// The warning of the last merge that replaced some URLs.
     replaced: Option<Arc<str>>,
@@ -435,7 +430,8 @@ impl<R: Rules> Commit<R> {
 
 impl<R: Rules> Protocol for Commit<R> {
     const WORD: &'static str = "commit";
-    const VERSION: u32 = SEALS_SINCE;
+    const VERSION: u32 = 2;
+    const OLDEST_VERSION: u32 = 2;
     /// A stalled server must behave as if it had crashed, because the other members commit without
     /// a server that they suspect.
     const FAIL_STOP: bool = true;
@@ -451,14 +447,6 @@ impl<R: Rules> Protocol for Commit<R> {
     type Event = CommitEvent;
     type Options = Options<R>;
     type Command<'a> = Command;
-
-    fn version_in(release: &str) -> u32 {
-        match release {
-            "0.1.0" | "0.1.1" | "0.1.2" | "0.1.3" | "0.1.4" => 0,
-            "0.1.5" => MERGES_SINCE,
-            _ => Self::VERSION,
-        }
-    }
 
     fn check(options: &Options<R>) -> Result<(), ConfigError> {
         options.check()
@@ -487,8 +475,6 @@ impl<R: Rules> Protocol for Commit<R> {
             forwarded: BTreeMap::new(),
             forwards: 0,
             incoming: None,
-            merges: false,
-            seals: false,
             merge: None,
             replaced: None,
             held_state_req: None,
@@ -548,11 +534,6 @@ impl<R: Rules> Protocol for Commit<R> {
                 cx.emit(CommitEvent::Decided { decision });
             }
         }
-        self.merges =
-            cx.own_version() >= MERGES_SINCE && !self.has_injected_bug(Defect::MergeSkipped);
-        self.seals = self.merges
-            && cx.own_version() >= SEALS_SINCE
-            && !self.has_injected_bug(Defect::MergeRepeated);
         // No vote has announced the round of a merge.
         let pending = self.ledger.report.pending.clone();
         if let Some(pending) = pending.filter(|pending| pending.participants.is_empty()) {
@@ -615,7 +596,7 @@ impl<R: Rules> Protocol for Commit<R> {
         body: &[u8],
     ) -> Result<Receipt, CloseReason> {
         let body = core::str::from_utf8(body).map_err(|_| CloseReason::NotUtf8)?;
-        let is_newer = cx.version_of(peer) > cx.own_version();
+        let is_newer = cx.version_of(peer) > Self::VERSION;
         let message = match message::parse(body, self.servers, is_newer) {
             Some(message) => message,
             None if is_newer => return Ok(Receipt::Kept),

@@ -91,12 +91,11 @@ impl<R: Rules> Commit<R> {
     pub(crate) fn is_membership_settled(&self, cx: &Cx<'_>) -> bool {
         let leads = |status: &Status| status.mode == Mode::Lead;
         let led = self.mode == Mode::Lead || self.statuses.values().any(leads);
-        let would_merge = |(&id, status): (&u32, &Status)| {
-            status.mode == Mode::Member && self.awaits_merge(cx, id, status.grid)
-        };
+        let would_merge =
+            |status: &Status| status.mode == Mode::Member && self.awaits_merge(cx, status.grid);
         self.mode == Mode::Member
             || led && !self.missing().is_empty()
-            || self.statuses.iter().any(would_merge) && self.missing_of_own_group().is_some()
+            || self.statuses.values().any(would_merge) && self.missing_of_own_group().is_some()
     }
 
     /// Handles a new connection to a peer.
@@ -278,8 +277,6 @@ impl<R: Rules> Commit<R> {
                 self.elect_next(cx);
                 if !self.is_coordinator() {
                     self.announcer.refuse_orphans(cx);
-                } else if cx.is_older_than([0, 1, 6]) {
-                    self.announcer.orphans.clear();
                 }
                 return;
             }
@@ -515,7 +512,7 @@ impl<R: Rules> Commit<R> {
             if comes && status.alive.is_superset(&servers) && servers.iter().all(linked) {
                 servers.insert(peer);
                 // A position in another group says nothing about this group's playlist.
-                let is_foreign = self.merges
+                let is_foreign = self.merges()
                     && status.grid != self.ledger.grid
                     && self.ledger.report.last.is_some();
                 let report = Some(status.report.clone()).filter(|_| !is_foreign);
@@ -572,7 +569,7 @@ impl<R: Rules> Commit<R> {
         }
         let all_met = self.statuses.len() as u32 + 1 == self.servers;
         // A peer with a slow disk is linked long before it sends its status.
-        let awaits_status = self.merges && cx.alive().len() > self.statuses.len() + 1;
+        let awaits_status = self.merges() && cx.alive().len() > self.statuses.len() + 1;
         if self.grace.is_some() && !all_met || awaits_status {
             return;
         }
@@ -643,7 +640,7 @@ impl<R: Rules> Commit<R> {
         // A group that has decided something resumes from its own logs, and merges the others later.
         let is_own = |status: &Status| status.grid == self.ledger.grid;
         let has_decided = |status: &Status| is_own(status) && status.report.may_have_decided();
-        let resumes = self.merges
+        let resumes = self.merges()
             && (self.ledger.report.may_have_decided() || self.statuses.values().any(has_decided));
         let reports = self.statuses.iter();
         let reports = reports.filter(|(id, status)| knows(**id) && (!resumes || is_own(status)));

@@ -16,8 +16,8 @@
 //!    that group is admitted like any other that is behind.
 //!
 //! A bookmark is an entry of the playlist that no client can name, since it begins with a tab. It is
-//! therefore as durable as the round's songs, and every copy of the playlist has it, also one that
-//! an earlier release has made. Its URL is the last song that was merged, or [`ALL_SONGS`].
+//! therefore as durable as the round's songs, and every copy of the playlist has it. Its URL is
+//! the last song that was merged, or [`ALL_SONGS`].
 
 use crate::deferred::Deferred;
 use crate::message::{Message, Mode, Status};
@@ -32,10 +32,6 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-/// The first version of the messages in which groups merge. Before it, one playlist replaced the other.
-pub(crate) const MERGES_SINCE: u32 = 1;
-/// The first version with seals and bookmarks.
-pub(crate) const SEALS_SINCE: u32 = 2;
 /// The URL of a finished merge's bookmark.
 const ALL_SONGS: &str = "\tall";
 /// More bytes than a bookmark takes in a round or in the playlist.
@@ -65,9 +61,19 @@ pub(crate) struct Merge {
 }
 
 impl<R: Rules> Commit<R> {
+    /// Returns whether groups merge, which only an injected bug prevents.
+    pub(crate) fn merges(&self) -> bool {
+        !self.has_injected_bug(Defect::MergeSkipped)
+    }
+
+    /// Returns whether merges use seals and bookmarks, which only an injected bug prevents.
+    fn seals(&self) -> bool {
+        self.merges() && !self.has_injected_bug(Defect::MergeRepeated)
+    }
+
     /// Returns whether a log has decisions of another group than `grid` that are not merged yet.
     fn needs_merge(&self, log: &Status, grid: Option<Rank>) -> bool {
-        self.merges
+        self.merges()
             && log.grid != grid
             && log.report.may_have_decided()
             && log
@@ -81,10 +87,9 @@ impl<R: Rules> Commit<R> {
         self.needs_merge(status, self.ledger.grid)
     }
 
-    /// Returns whether `member`, of the group `grid`, must merge this server's playlist before it
-    /// may replace it.
-    pub(crate) fn awaits_merge(&self, cx: &Cx<'_>, member: u32, grid: Option<Rank>) -> bool {
-        cx.version_of(member) >= MERGES_SINCE && self.needs_merge(&self.status(cx), grid)
+    /// Returns whether the group `grid` must merge this server's playlist before it may replace it.
+    pub(crate) fn awaits_merge(&self, cx: &Cx<'_>, grid: Option<Rank>) -> bool {
+        self.needs_merge(&self.status(cx), grid)
     }
 
     /// Takes the next step of a merge, if there is one. Returns whether that has begun a task.
@@ -111,7 +116,7 @@ impl<R: Rules> Commit<R> {
         let Some((group, (latest, donor))) = self.next_group(cx) else {
             return false;
         };
-        let (donor, request) = match self.unsealed_coordinator(cx, group, latest) {
+        let (donor, request) = match self.unsealed_coordinator(group, latest) {
             Some(coordinator) => (coordinator, Message::Seal(rank)),
             None => (donor, Message::Pull(rank)),
         };
@@ -147,9 +152,10 @@ impl<R: Rules> Commit<R> {
                     && last.contains(id)
                     && !self.ledger.is_merged(other, rank)
             };
-            if self.seals && self.ledger.playlist.get(&bookmark(group, latest)) == Some(ALL_SONGS) {
+            if self.seals() && self.ledger.playlist.get(&bookmark(group, latest)) == Some(ALL_SONGS)
+            {
                 self.handle_merged(cx, group, latest);
-            } else if !(self.seals && unmerged.iter().any(has_sealed))
+            } else if !(self.seals() && unmerged.iter().any(has_sealed))
                 && let Some(log) = self.final_log(group)
             {
                 return Some((group, log));
@@ -159,13 +165,12 @@ impl<R: Rules> Commit<R> {
     }
 
     /// Returns the last coordinator of a group, if it could still resume without this server.
-    fn unsealed_coordinator(&self, cx: &Cx<'_>, group: Rank, latest: Rank) -> Option<u32> {
+    fn unsealed_coordinator(&self, group: Rank, latest: Rank) -> Option<u32> {
         let coordinator = latest.coordinator(self.servers);
         let status = self.statuses.get(&coordinator)?;
         let can_resume = (status.grid, status.up_as_of) == (Some(group), Some(latest))
             && !status.up.contains(self.id);
-        (can_resume && self.seals && cx.version_of(coordinator) >= SEALS_SINCE)
-            .then_some(coordinator)
+        (can_resume && self.seals()).then_some(coordinator)
     }
 
     /// Seals this server's group for `merger`. The status in reply makes that begin again.
@@ -196,7 +201,7 @@ impl<R: Rules> Commit<R> {
         let progress = |report: &Report| (report.position(), report.committable().is_some());
         // A server that failed earlier may have pre-committed a round that the others have aborted.
         let last = self.last_up_set(group)?;
-        let is_last = |server: u32| self.seals && last.contains(server);
+        let is_last = |server: u32| self.seals() && last.contains(server);
         let (donor, _) =
             logs.max_by_key(|(id, status)| (is_last(**id), progress(&status.report)))?;
         Some((latest, *donor))
@@ -221,6 +226,7 @@ impl<R: Rules> Commit<R> {
         last: Option<&Round>,
         mut playlist: Playlist,
     ) {
+        let seals = self.seals();
         let report = self.statuses.get(&from).map(|status| &status.report);
         let report = report.filter(|report| report.last.as_ref() == last);
         // If the donor has moved on, its next status restarts the merge.
@@ -232,7 +238,7 @@ impl<R: Rules> Commit<R> {
             merge.donor = None;
             let own = &self.ledger.playlist;
             let merged_up_to = own.get(&bookmark(merge.group, merge.latest));
-            let is_left = |song: &str| !self.seals || merged_up_to < Some(song);
+            let is_left = |song: &str| !seals || merged_up_to < Some(song);
             let differs = |&(song, url): &(&str, &str)| {
                 is_left(song) && !is_bookmark(song) && own.get(song).is_some_and(|own| own != url)
             };
@@ -256,10 +262,11 @@ impl<R: Rules> Commit<R> {
     /// Takes the songs for the next round. One that does not fit waits until clients have made room.
     fn next_songs(&mut self) -> Vec<Op> {
         let mut ops = Vec::new();
+        let seals = self.seals();
         let Some(merge) = &mut self.merge else {
             return ops;
         };
-        let mut bytes = if self.seals { BOOKMARK_MAX } else { 0 };
+        let mut bytes = if seals { BOOKMARK_MAX } else { 0 };
         let mut reserved = bytes;
         let mut last = String::new();
         while let Some((song, url)) = merge.songs.front().cloned() {
@@ -278,7 +285,7 @@ impl<R: Rules> Commit<R> {
         }
         // Passing over a song that both playlists have is progress too, which must outlast a wait for room.
         let must_wait = !last.is_empty() && !merge.songs.is_empty();
-        if self.seals && (must_wait || !ops.is_empty()) {
+        if seals && (must_wait || !ops.is_empty()) {
             let song = bookmark(merge.group, merge.latest);
             let url = if merge.songs.is_empty() {
                 ALL_SONGS.into()
@@ -302,10 +309,8 @@ impl<R: Rules> Commit<R> {
 
     /// Tells a peer which groups are merged.
     pub(crate) fn send_merged(&self, cx: &mut Cx<'_>, peer: u32) {
-        if cx.version_of(peer) >= MERGES_SINCE {
-            for (&group, &latest) in &self.ledger.merged {
-                self.send(cx, peer, &Message::Merged(group, latest));
-            }
+        for (&group, &latest) in &self.ledger.merged {
+            self.send(cx, peer, &Message::Merged(group, latest));
         }
     }
 

@@ -263,7 +263,7 @@ impl<R: Rules> Commit<R> {
                 servers,
             });
         } else if servers.contains(self.id) && self.accepts_coordinator(cx, from, rank) {
-            if self.awaits_merge(cx, from, Some(grid)) {
+            if self.awaits_merge(cx, Some(grid)) {
                 // The admission rests on an outdated status.
                 return self.when_durable(cx, Deferred::SendStatus(Some(from)));
             }

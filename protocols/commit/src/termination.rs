@@ -194,7 +194,7 @@ impl<R: Rules> Commit<R> {
         let servers = work.servers.clone();
         work.step = Step::Install;
         work.waiting = servers.clone();
-        if self.merges {
+        if self.merges() {
             // A server that has lost its disk may form a group at the same rank again.
             let number = rank.number.wrapping_add(self.incarnation);
             self.ledger.grid.get_or_insert(Rank { number, ..rank });

@@ -132,7 +132,7 @@ impl<R: Rules> Commit<R> {
             };
             decided.contains(grid) || !logs.iter().any(has_moved)
         });
-        if self.merges && !decided.is_empty() {
+        if self.merges() && !decided.is_empty() {
             // One group resumes, and merges the others later. A group may be merged already if one
             // of its last servers has decided something elsewhere.
             let can_resume = |grid: Rank, rank: Rank, up: &Servers| {

@@ -345,7 +345,6 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
 
     /// Limits the growth of the log until the next call. Unlike a server with a
     /// [full](Disk::is_full) backlog, one without credit may go on leading.
-    #[doc(hidden)]
     pub fn set_credit(&mut self, credit: Credit) {
         // The leader's own acceptor may have refused proposals, and now has room for some.
         if self.awaits_credit(credit)
@@ -359,7 +358,6 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
     }
 
     /// Returns whether a kind of credit is used up, of which `offered` has some.
-    #[doc(hidden)]
     #[must_use]
     pub const fn awaits_credit(&self, offered: Credit) -> bool {
         self.credit == 0 && offered.proposing > 0
@@ -368,7 +366,6 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
     }
 
     /// Returns the size in bytes of the accepted values that are not decided yet.
-    #[doc(hidden)]
     #[must_use]
     pub fn undecided_size(&self) -> u64 {
         self.accepted().map(|(_, value)| value.size() as u64).sum()
@@ -427,7 +424,6 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
 
     /// Shortens a long backoff between elections. Call it when a peer connects, because the ballots
     /// may have failed for lack of links.
-    #[doc(hidden)]
     pub fn forget_failed_ballots(&mut self) {
         if self.election.failed_ballots > REMEMBERED_FAILURES {
             self.election.failed_ballots = REMEMBERED_FAILURES;

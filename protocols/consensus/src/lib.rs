@@ -64,7 +64,6 @@ extern crate alloc;
 mod acceptor;
 mod attempt;
 mod ballot;
-#[doc(hidden)]
 pub mod checksum;
 mod consensus;
 mod election;
@@ -80,7 +79,6 @@ mod value;
 
 pub use attempt::Attempt;
 pub use ballot::{Ballot, ParseBallotError};
-#[doc(hidden)]
 pub use consensus::Credit;
 pub use consensus::{Config, Consensus, Disk, PAUSE};
 pub use group::{Group, Peer};

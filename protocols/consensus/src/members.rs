@@ -59,7 +59,6 @@ pub trait Quorums: Clone + Debug + Hash {
 
     /// Returns in how many slots, from the first undecided one on, a leader may propose. The voters
     /// of later slots are not known yet, so only an injected bug overrides this.
-    #[doc(hidden)]
     fn proposal_horizon(&self) -> u64 {
         self.window().clamp(1, ALPHA)
     }

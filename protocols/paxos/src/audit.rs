@@ -29,6 +29,7 @@ pub(crate) struct Audit {
     schedule: Schedule,
     /// The latest slot whose checksums were sent to all peers.
     last_sent: u64,
+    is_disabled: bool,
 }
 
 impl Audit {
@@ -47,10 +48,17 @@ impl Audit {
 }
 
 impl<S: StateMachine, R: Rules> Paxos<S, R> {
+    /// Stops this server from sending checksums, so that a simulation's checker sees a divergence
+    /// before any server exits for it, and a model checker has fewer messages to interleave.
+    #[doc(hidden)]
+    pub const fn disable_audit(&mut self) {
+        self.audit.is_disabled = true;
+    }
+
     /// Returns the checksum of the applied log, and that of the state if `with_state` is set.
-    fn checksums(&mut self, cx: &Cx<'_>, with_state: bool) -> Checksums {
+    fn checksums(&mut self, with_state: bool) -> Checksums {
         let state = with_state.then(|| {
-            let snapshot = match self.release(cx) {
+            let snapshot = match self.release() {
                 RELEASE => self.state.snapshot(),
                 _ => self.state.snapshot_without_history(),
             };
@@ -67,8 +75,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         }
     }
 
-    fn release(&self, cx: &Cx<'_>) -> &'static str {
-        if self.state.machine.change_log().is_none() || cx.is_older_than([0, 1, 5]) {
+    fn release(&self) -> &'static str {
+        if self.state.machine.change_log().is_none() {
             RELEASE
         } else {
             RELEASE_WITHOUT_HISTORY
@@ -88,21 +96,21 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     /// more slots were applied since the last time.
     pub(crate) fn send_checksums(&mut self, cx: &mut Cx<'_>, to: Option<u32>) {
         let has_new = to.is_some() || self.audit.last_sent != self.state.next;
-        if self.consensus.leads().is_none() || !has_new {
+        if self.consensus.leads().is_none() || !has_new || self.audit.is_disabled {
             return;
         }
         let peers = self.consensus.group().up().map(|(id, _)| id);
-        let peers = peers.filter(|id| to.is_none_or(|to| to == *id) && supports_checksums(cx, *id));
+        let peers = peers.filter(|id| to.is_none_or(|to| to == *id));
         let peers: Vec<u32> = peers.collect();
         if peers.is_empty() {
             return;
         }
-        let checksums = self.checksums(cx, self.compares_state());
+        let checksums = self.checksums(self.compares_state());
         if to.is_none() {
             self.audit.last_sent = checksums.slot;
         }
         for peer in peers {
-            let release = self.release(cx);
+            let release = self.release();
             self.send(cx, peer, &Message::Checksums(checksums, release));
         }
     }
@@ -128,7 +136,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         mut checksums: Checksums,
         release: &str,
     ) {
-        if release != self.release(cx) {
+        if release != self.release() {
             checksums.state = None;
         }
         let waits = self.audit.pending.is_some_and(|(from, _)| from == peer);
@@ -151,7 +159,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         if theirs.slot < slot {
             return;
         }
-        let own = self.checksums(cx, theirs.state.is_some());
+        let own = self.checksums(theirs.state.is_some());
         let comparable = own.log.from == theirs.log.from;
         let same = own.state == theirs.state && (!comparable || own.log == theirs.log);
         if theirs.log.from < own.log.from {
@@ -194,7 +202,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
                 _ if id == self.id => with += 1,
                 Some(true) => with += 1,
                 Some(false) => against += 1,
-                None => is_open |= supports_checksums(cx, id),
+                None => is_open |= cx.alive().contains(&id),
             }
         }
         let majority = members.ids().count() / 2 + 1;
@@ -217,11 +225,6 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         self.refusal.refuse(divergence_error(since, slot));
         cx.crash();
     }
-}
-
-/// Returns whether a peer is connected and its protocol version supports checksums.
-fn supports_checksums(cx: &Cx<'_>, peer: u32) -> bool {
-    cx.version_of(peer) >= 1
 }
 
 /// Identifies how this build serialises states: the release that last changed it, plus a number to

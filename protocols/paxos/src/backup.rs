@@ -35,7 +35,7 @@ pub(crate) struct Backup<S> {
 }
 
 /// Parses what follows the word `backup`.
-pub(crate) fn parse(arguments: &str) -> Result<Request<'static, [u8]>, String> {
+pub(crate) fn parse(arguments: &str) -> Result<Request<'static>, String> {
     let consistency = match arguments {
         "" => Consistency::Linearizable,
         "alone" | "more" => Consistency::Local,

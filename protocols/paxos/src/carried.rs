@@ -23,8 +23,6 @@ use chatroom_replica::state_machine::StateMachine;
 const MAX_WEIGHT: usize = 1 << 20;
 /// A client that does not read its replies gets at most this many times the expected bytes.
 const MAX_GROWTH: usize = 4;
-/// The first release that carries reads. Recordings of earlier ones replay without that.
-pub(crate) const SINCE: [u32; 3] = [0, 1, 5];
 const OUTGROWN: &str =
     "the reply has grown while earlier ones were unread: read those, and ask again";
 

@@ -8,7 +8,7 @@ use crate::reasons::Unanswered;
 use crate::requests::RETRY;
 use crate::rules::Rules;
 use crate::value::Value;
-use crate::{Cx, ErrorCode, Paxos};
+use crate::{Cx, ErrorCode, MAX_VALUE_LEN, Paxos};
 use alloc::format;
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -234,7 +234,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     pub(crate) fn handle_change(&mut self, cx: &mut Cx<'_>, peer: u32, hops: u8, value: Value) {
         if self.consensus.leads().is_some() {
             // The change must fit into the largest value that every peer accepts.
-            let fits = value.bytes().len() <= self.max_value_len;
+            let fits = value.bytes().len() <= MAX_VALUE_LEN;
             if let Some(change) = value.change().filter(|_| fits) {
                 self.consensus.propose_change(change);
             }

@@ -1,12 +1,14 @@
 //! The state machine of the Paxos lab: a chat room of one-word messages, in log order.
 
+use crate::command::parse_as_text;
 use crate::value::number_text;
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
+use alloc::vec::Vec;
 use chatroom_consensus::InitialQuorum;
 use chatroom_machine::Duration;
-use chatroom_replica::numbers::push_number_text;
+use chatroom_replica::numbers::push_number;
 use chatroom_replica::state_machine::{Answer, Consistency, Origin, Reply, Request, StateMachine};
 
 /// How many characters of an invalid command its error repeats.
@@ -54,6 +56,37 @@ fn parse_message(command: &str) -> Option<(u64, &str)> {
     Some((id, word))
 }
 
+fn parse_line(line: &str, max_len: usize) -> Result<Request<'_>, String> {
+    let (word, argument) = line.split_once(' ').unwrap_or((line, ""));
+    let argument = argument.trim_start();
+    match word {
+        "msg" if argument.len() > max_len => {
+            let length = argument.len();
+            Err(format!(
+                "a message of {length} bytes: expected at most {max_len}"
+            ))
+        }
+        "msg" if parse_message(argument).is_some() => {
+            Ok(Request::Command(argument.as_bytes().into()))
+        }
+        "msg" => {
+            let echo: String = argument.chars().take(MAX_ECHO).collect();
+            Err(format!(
+                "msg {echo:?}: expected ID WORD, a number below 2^64 and a word without \
+                     spaces, as in msg 7 hello"
+            ))
+        }
+        "get" if argument == "chatLog" => Ok(Request::Read(Consistency::Local, String::new())),
+        _ => {
+            let echo: String = line.chars().take(MAX_ECHO).collect();
+            Err(format!(
+                "unknown command {echo:?}: expected msg ID WORD, get chatLog, crash, \
+                     crashAfterP1b, crashAfterP2b, crashP1a IDS, crashP2a IDS or crashDecision IDS"
+            ))
+        }
+    }
+}
+
 /// A command is `ID WORD`: the unique number of a message, and a word without spaces.
 impl StateMachine for ChatRoom {
     const WORD: &'static str = "paxos";
@@ -64,38 +97,13 @@ impl StateMachine for ChatRoom {
     const CRASH_POINTS: bool = true;
     const FULL: &'static str = "the chat room is full: its limit is 48 MiB";
 
-    fn parse(line: &str, max_len: usize) -> Result<Request<'_>, String> {
-        let (word, argument) = line.split_once(' ').unwrap_or((line, ""));
-        let argument = argument.trim_start();
-        match word {
-            "msg" if argument.len() > max_len => {
-                let length = argument.len();
-                Err(format!(
-                    "a message of {length} bytes: expected at most {max_len}"
-                ))
-            }
-            "msg" if parse_message(argument).is_some() => Ok(Request::Command(argument.into())),
-            "msg" => {
-                let echo: String = argument.chars().take(MAX_ECHO).collect();
-                Err(format!(
-                    "msg {echo:?}: expected ID WORD, a number below 2^64 and a word without \
-                     spaces, as in msg 7 hello"
-                ))
-            }
-            "get" if argument == "chatLog" => Ok(Request::Read(Consistency::Local, String::new())),
-            _ => {
-                let echo: String = line.chars().take(MAX_ECHO).collect();
-                Err(format!(
-                    "unknown command {echo:?}: expected msg ID WORD, get chatLog, crash, \
-                     crashAfterP1b, crashAfterP2b, crashP1a IDS, crashP2a IDS or crashDecision IDS"
-                ))
-            }
-        }
+    fn parse(line: &[u8], max_len: usize) -> Result<Request<'_>, String> {
+        parse_as_text(line, |line| parse_line(line, max_len))
     }
 
     /// Adds a message. A known message is acknowledged again, but not added again.
-    fn apply(&mut self, origin: Origin, command: &str) -> Reply {
-        let Some((id, word)) = parse_message(command) else {
+    fn apply(&mut self, origin: Origin, command: &[u8]) -> Reply {
+        let Some((id, word)) = str::from_utf8(command).ok().and_then(parse_message) else {
             return Reply::None;
         };
         if let Some(position) = self.positions.get(&id) {
@@ -126,17 +134,19 @@ impl StateMachine for ChatRoom {
     }
 
     /// Writes the number of messages, the id and position of each, and the words.
-    fn snapshot(&self, text: &mut String) {
-        text.reserve(self.text.len() + OVERHEAD * self.positions.len() + 20);
-        push_number_text(text, self.positions.len() as u64);
+    fn write_snapshot(&self, _: &mut Vec<u8>, _: usize, out: &mut Vec<u8>) -> bool {
+        out.reserve(self.text.len() + OVERHEAD * self.positions.len() + 20);
+        push_number(out, self.positions.len() as u64);
         for (id, position) in &self.positions {
-            push_number_text(text, *id);
-            push_number_text(text, *position);
+            push_number(out, *id);
+            push_number(out, *position);
         }
-        text.push_str(&self.text);
+        out.extend_from_slice(self.text.as_bytes());
+        true
     }
 
-    fn restore(mut snapshot: &str) -> Option<Self> {
+    fn restore(snapshot: &[u8]) -> Option<Self> {
+        let mut snapshot = str::from_utf8(snapshot).ok()?;
         let mut positions = BTreeMap::new();
         for _ in 0..number_text(&mut snapshot)? {
             let id = number_text(&mut snapshot)?;
@@ -159,7 +169,7 @@ mod tests {
     use chatroom_replica::state_machine::snapshot_of;
 
     fn apply(room: &mut ChatRoom, index: u64, command: &str) -> Reply {
-        room.apply(Origin { index, server: 0 }, command)
+        room.apply(Origin { index, server: 0 }, command.as_bytes())
     }
 
     #[test]
@@ -180,22 +190,28 @@ mod tests {
         let mut room = ChatRoom::default();
         let first = apply(&mut room, 4, "3 one");
         assert_eq!(first, Reply::AllClients("ack 3 4".into()));
-        let mut room = ChatRoom::restore(&snapshot_of(&room)).expect("it is one");
+        let mut room = ChatRoom::restore(snapshot_of(&room).as_bytes()).expect("it is one");
         assert_eq!(
             apply(&mut room, 5, "3 two"),
             Reply::Client("ack 3 4".into())
         );
         assert_eq!(room.text(), "one");
         let empty = snapshot_of(&ChatRoom::default());
-        assert_eq!(ChatRoom::restore(&empty).map(|room| room.words()), Some(0));
-        assert!(ChatRoom::restore("1 3").is_none());
+        assert_eq!(
+            ChatRoom::restore(empty.as_bytes()).map(|room| room.words()),
+            Some(0)
+        );
+        assert!(ChatRoom::restore(b"1 3").is_none());
     }
 
     #[test]
     fn parse_requires_an_id_and_a_word() {
-        let parse = |line| ChatRoom::parse(line, 12);
-        assert_eq!(parse("msg 7 hello"), Ok(Request::Command("7 hello".into())));
-        assert_eq!(parse("msg  0 x"), Ok(Request::Command("0 x".into())));
+        let parse = |line: &'static str| ChatRoom::parse(line.as_bytes(), 12);
+        assert_eq!(
+            parse("msg 7 hello"),
+            Ok(Request::Command(b"7 hello".into()))
+        );
+        assert_eq!(parse("msg  0 x"), Ok(Request::Command(b"0 x".into())));
         let log = Request::Read(Consistency::Local, String::new());
         assert_eq!(parse("get chatLog"), Ok(log));
         for line in [

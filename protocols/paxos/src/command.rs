@@ -4,12 +4,11 @@ use crate::change::MembershipRequest;
 use crate::reads::Query;
 use crate::requests::OVERHEAD;
 use crate::rules::Rules;
-use crate::{BINARY_VERSION, Cx, ErrorCode, Paxos};
+use crate::{Cx, ErrorCode, Paxos};
 use alloc::borrow::Cow;
 use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
-use alloc::vec::Vec;
 use chatroom_machine::{Conn, Instant, Role};
 use chatroom_replica::budget::refusal_for_disk;
 use chatroom_replica::escape::{split_word, to_text};
@@ -19,8 +18,7 @@ use chatroom_replica::subscriptions::Subscription;
 /// A client's command.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Command<'a> {
-    /// A request to the state machine. A binary command is encoded as a newline followed by two
-    /// characters for each byte.
+    /// A request to the state machine.
     Service(Request<'a>),
     /// Lists the servers that are up.
     Alive,
@@ -36,44 +34,6 @@ pub enum Command<'a> {
     Crash,
     /// Crashes at a certain step of the protocol.
     CrashAt(CrashPoint),
-}
-
-/// Wraps a request in a [`Command::Service`]. That variant holds a string in the released API, so a
-/// binary command is encoded as text.
-fn for_service(request: Request<'_, [u8]>) -> Command<'_> {
-    let is_text = |bytes: &[u8]| !bytes.starts_with(b"\n");
-    let command = match request {
-        Request::Read(consistency, query) => {
-            return Command::Service(Request::Read(consistency, query));
-        }
-        Request::Command(Cow::Borrowed(bytes)) if is_text(bytes) => {
-            str::from_utf8(bytes).map_or_else(|_| encode_binary(bytes), Cow::Borrowed)
-        }
-        Request::Command(Cow::Owned(bytes)) if is_text(&bytes) => String::from_utf8(bytes)
-            .map_or_else(|error| encode_binary(error.as_bytes()), Cow::Owned),
-        Request::Command(bytes) => encode_binary(&bytes),
-    };
-    Command::Service(Request::Command(command))
-}
-
-fn encode_binary(bytes: &[u8]) -> Cow<'static, str> {
-    let mut text = alloc::vec![b'\n'; 1 + 2 * bytes.len()];
-    for (pair, byte) in text[1..].as_chunks_mut().0.iter_mut().zip(bytes) {
-        *pair = [b'@' | byte >> 4, b'@' | byte & 15];
-    }
-    String::from_utf8(text).expect("it is ASCII").into()
-}
-
-/// Returns the bytes of the command in a [`Command::Service`].
-fn bytes_of(command: &str) -> Cow<'_, [u8]> {
-    let Some(encoded) = command.strip_prefix('\n') else {
-        return command.as_bytes().into();
-    };
-    let pairs = encoded.as_bytes().as_chunks().0.iter();
-    pairs
-        .map(|[high, low]| high << 4 | low & 15)
-        .collect::<Vec<_>>()
-        .into()
 }
 
 impl Command<'_> {
@@ -97,7 +57,7 @@ impl Command<'_> {
         if let Self::Service(Request::Read(_, query)) = &self
             && let Some(command) = machine.query_as_command(query)
         {
-            return for_service(Request::Command(command.into()));
+            return Self::Service(Request::Command(command.into()));
         }
         self
     }
@@ -109,7 +69,7 @@ impl Command<'_> {
             | Self::Status
             | Self::Refused(_)
             | Self::Watch => Role::Read,
-            Self::Service(Request::Command(command)) => S::needed_role(&bytes_of(command)),
+            Self::Service(Request::Command(command)) => S::needed_role(command),
             Self::Change(_) | Self::Crash | Self::CrashAt(_) => Role::Admin,
         }
     }
@@ -208,59 +168,14 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
                 self.handle_query(cx, client, consistency, Query::Service(query), since);
             }
             Command::Service(Request::Command(command)) => {
-                let command = bytes_of(&command);
-                let encoded = if self.reserve_disk_space(&command) {
-                    self.encode_for_peers(&command)
+                if self.reserve_disk_space(&command) {
+                    self.handle_command(cx, client, &command, since);
                 } else {
-                    Err((ErrorCode::Full, refusal_for_disk(S::FULL)))
-                };
-                match encoded {
-                    Ok(command) => self.handle_command(cx, client, &command, since),
-                    Err((code, reason)) => {
-                        let refused = Query::Refused(format!("{} {reason}", code.name()));
-                        self.handle_query(cx, client, status, refused, since);
-                    }
+                    let reason = refusal_for_disk(S::FULL);
+                    let refused = Query::Refused(format!("{} {reason}", ErrorCode::Full.name()));
+                    self.handle_query(cx, client, status, refused, since);
                 }
             }
-        }
-    }
-
-    /// Encodes a command so that every server can read it: as escaped text if a server may run a
-    /// release without binary commands. Fails if that text is too long, or if the command needs a
-    /// feature that a server is not known to support.
-    pub(crate) fn encode_for_peers<'a>(
-        &self,
-        command: &'a [u8],
-    ) -> Result<Cow<'a, [u8]>, (ErrorCode, String)> {
-        self.check_rules(command)?;
-        if self.all_support_binary() || !command.contains(&b'\n') {
-            return Ok(command.into());
-        }
-        if self.state.machine.needs_upgrade(command) {
-            let up = self.consensus.group().up().map(|(id, _)| id);
-            let mut concerned = self.state.memberships.latest().ids().chain(up);
-            return match concerned.find(|id| self.versions[*id as usize] < Some(BINARY_VERSION)) {
-                None => Ok(command.into()),
-                Some(id) => Err((
-                    ErrorCode::Unavailable,
-                    format!(
-                        "this command needs a release that server {id} was not seen to have: upgrade \
-                         it, start it, or remove it"
-                    ),
-                )),
-            };
-        }
-        let text = to_text(command).into_owned();
-        let most = self.max_command_len;
-        match text.len() {
-            length if length > most => Err((
-                ErrorCode::TooLong,
-                format!(
-                    "a command of {length} bytes, in which %XX counts as three until all servers have \
-                     this release: expected at most {most}"
-                ),
-            )),
-            _ => Ok(text.into_bytes().into()),
         }
     }
 }
@@ -288,12 +203,23 @@ pub enum Step {
     Decision,
 }
 
+/// Parses a line for a service whose requests are text.
+pub(crate) fn parse_as_text(
+    line: &[u8],
+    parse: impl Fn(&str) -> Result<Request<'_>, String>,
+) -> Result<Request<'_>, String> {
+    match to_text(line) {
+        Cow::Borrowed(line) => parse(line),
+        Cow::Owned(line) => parse(&line).map(Request::into_owned),
+    }
+}
+
 /// Parses a client's request: a trimmed line, or a decoded frame.
 ///
 /// # Errors
 /// A one-line description of what is wrong, suitable for an `error` reply.
 pub(crate) fn parse<S: StateMachine>(line: &[u8], max_len: usize) -> Result<Command<'_>, String> {
-    let service = || S::parse_bytes(line, max_len).map(for_service);
+    let service = || S::parse(line, max_len).map(Command::Service);
     // Most lines are for the service. The words below begin with one of a few letters, which is
     // faster to check than all of them.
     let first = line.first();
@@ -326,7 +252,7 @@ pub(crate) fn parse<S: StateMachine>(line: &[u8], max_len: usize) -> Result<Comm
         word if word.starts_with("crash") && word != "crash" && !S::CRASH_POINTS => {
             return service();
         }
-        "backup" if S::BACKUPS => return crate::backup::parse(&arguments).map(for_service),
+        "backup" if S::BACKUPS => return crate::backup::parse(&arguments).map(Command::Service),
         "watch" if S::WATCH_ARGUMENTS && !arguments.is_empty() => return service(),
         "alive" | "watch" | "crash" | "crashAfterP1b" | "crashAfterP2b" => {
             if words.next().is_some() {
@@ -367,22 +293,6 @@ mod tests {
     use crate::ordered_chat::OrderedChat;
     use chatroom_replica::Sessions;
     use chatroom_store::KeyValue;
-
-    #[test]
-    fn commands_keep_their_bytes() {
-        for bytes in [&b"put a 1"[..], b"\n1 a ", b"put a \n2 \xff\0", b""] {
-            for command in [Cow::Borrowed(bytes), Cow::Owned(bytes.to_vec())] {
-                let Command::Service(Request::Command(text)) =
-                    for_service(Request::Command(command))
-                else {
-                    panic!("{bytes:?}");
-                };
-                assert_eq!(bytes_of(&text), bytes);
-            }
-        }
-        let released = Command::Service(Request::Command(Cow::<str>::from("put a 1")));
-        assert_eq!(parse::<KeyValue>(b"put a 1", 9), Ok(released));
-    }
 
     #[test]
     fn crash_commands_parse_with_server_ids() {

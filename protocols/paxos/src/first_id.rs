@@ -7,13 +7,13 @@
 //! cannot have a slot of its own: a failover could turn that slot into a no-op and still decide the
 //! next one.
 //!
-//! A log that began without the prefix gets no first id, so earlier releases can still read it
-//! until it switches to new rules (see `upgrade`). They reject a value or snapshot that has the
-//! prefix, rather than compute different ids.
+//! Any value with the prefix also switches the state machine to version 1 of its *rules*, which
+//! define the effects of commands. Until a log has switched, its leader adds the prefix `#0 `, which
+//! sets no first id, to the values that it proposes. So a log that was stored under version 0 is
+//! replayed as it was written, and switches with its next command.
 
+use crate::Paxos;
 use crate::rules::Rules;
-use crate::upgrade::NO_FIRST_ID;
-use crate::{Paxos, Protocol};
 use alloc::vec::Vec;
 use chatroom_consensus::checksum;
 use chatroom_machine::Instant;
@@ -21,10 +21,10 @@ use chatroom_replica::numbers::{number, push_number};
 use chatroom_replica::state_machine::StateMachine;
 use core::ops::Range;
 
-/// The first protocol version that supports the `#NUMBER ` prefix.
-pub(crate) const VERSION: u32 = 3;
-/// The range of first ids: above the ids of earlier releases, and low enough for clients that parse
-/// numbers as doubles.
+/// The number in a prefix that sets no first id.
+pub(crate) const NO_FIRST_ID: u64 = 0;
+/// The range of first ids: above the ids of a log that has none, and low enough for clients that
+/// parse numbers as doubles.
 const RANGE: Range<u64> = 1 << 48..5 << 48;
 /// The maximum length of an encoded first id, in bytes.
 pub(crate) const MAX_LEN: usize = 18;
@@ -50,37 +50,28 @@ pub(crate) fn take(bytes: &mut &[u8]) -> Option<u64> {
 }
 
 impl<S: StateMachine, R: Rules> Paxos<S, R> {
-    /// Returns whether a value that is proposed now could be the one that sets the first id.
-    pub(crate) const fn may_set_first_id(&self) -> bool {
-        S::ISSUES_IDS && self.state.index == 0
+    /// Returns the number in the prefix of the values that this leader proposes now, if they need
+    /// one.
+    pub(crate) fn choose_prefix(&self, now: Instant) -> Option<u64> {
+        if self.proposals.are_empty() {
+            return None;
+        }
+        // A server without an incarnation number has nothing from which to derive a unique range.
+        if self.state.awaits_first_id() && self.incarnation != 0 {
+            return Some(self.choose_first_id(now));
+        }
+        self.state.has_old_rules().then_some(NO_FIRST_ID)
     }
 
-    /// Returns the first id for the values that this leader proposes now, if they need one.
-    pub(crate) fn choose_first_id(&self, now: Instant) -> Option<u64> {
-        // A server without an incarnation number announces no protocol version, and has nothing
-        // from which to derive a unique range.
-        if !self.may_set_first_id() || self.proposals.are_empty() || self.incarnation == 0 {
-            return None;
-        }
+    fn choose_first_id(&self, now: Instant) -> u64 {
         let group = self.consensus.group();
         let members = self.state.memberships.latest();
-        // Assume that a server that never connected is up to date. Otherwise one absent server
-        // would make the group reuse ids.
-        let is_outdated =
-            |id: u32| self.versions[id as usize].is_some_and(|version| version < Self::VERSION);
-        let mut readers = members.ids().chain(group.up().map(|(id, _)| id));
-        let mut inherited = self.consensus.inherited(self.state.next);
-        let began_without =
-            inherited.any(|value| value.has_command() && value.first_id().is_none());
-        if readers.any(is_outdated) || began_without {
-            return None;
-        }
         // A new log starts on new disks, whose ids are their servers' incarnation numbers. A hash
         // of them differs even if clocks were set back.
         let disks = members.ids().map(|id| group.disk_of(id));
         let inputs = disks.chain([self.requests.epoch, now.as_micros()]);
         let hash = inputs.fold(0, |hash, input| checksum::add(hash, &input.to_le_bytes()));
-        Some(RANGE.start + hash % (RANGE.end - RANGE.start))
+        RANGE.start + hash % (RANGE.end - RANGE.start)
     }
 }
 

@@ -251,7 +251,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             let index = self.state.index;
             let server = self.id;
             let mut ahead = self.state.machine.clone();
-            if let Reply::AllClients(line) = ahead.apply_bytes(Origin { index, server }, command) {
+            if let Reply::AllClients(line) = ahead.apply(Origin { index, server }, command) {
                 self.reply(cx, client, &line);
             }
         }

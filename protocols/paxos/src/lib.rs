@@ -86,7 +86,6 @@ mod snapshots;
 mod space;
 mod state;
 mod timers;
-mod upgrade;
 mod value;
 mod watches;
 
@@ -129,8 +128,6 @@ use alloc::vec::Vec;
 use chatroom_consensus::{Consensus, PAUSE};
 use chatroom_machine::{Conn, Duration, Instant, Volume, VolumeId, VolumeKind};
 
-/// One server of a replicated chat room.
-pub type PaxosServer = Node<Paxos<ChatRoom>>;
 /// The configuration of a Paxos server.
 pub type Config = chatroom_core::Config<Options>;
 /// The events that a Paxos server emits for logs, metrics and checkers.
@@ -154,8 +151,8 @@ const MIN_COMMAND_LEN: usize = 16;
 /// Additional space in a line for white space around its command.
 const SLACK: usize = 64;
 
-/// The first protocol version that supports binary commands, leases and revisions.
-const BINARY_VERSION: u32 = 2;
+/// The maximum length of a batch of several commands, and of a chunk of a snapshot, in bytes.
+const MAX_VALUE_LEN: usize = SAFE_TEXT - OVERHEAD;
 
 /// Returns the maximum length of a command, in bytes.
 const fn max_command_len(limits: &Limits) -> usize {
@@ -174,13 +171,8 @@ pub struct Paxos<S: StateMachine, R = Sound> {
     framing: Framing,
     rules: R,
     times: Times,
-    /// Size limits in bytes. `max_value_len` bounds a batch of several commands, `max_body_len` the
-    /// payload of any peer message, and `max_command_len` a single command.
-    max_value_len: usize,
+    /// The maximum length of a peer message's payload, in bytes.
     max_body_len: usize,
-    max_command_len: usize,
-    /// The protocol version with which each server was last seen, also if it is down now.
-    versions: Vec<Option<u32>>,
     /// The minimum number of log bytes applied between two snapshots.
     interval: usize,
     /// The initial members, in force until the log changes them.
@@ -247,13 +239,6 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         } else {
             limit
         }
-    }
-
-    /// Returns whether every server is known to support binary commands.
-    pub(crate) fn all_support_binary(&self) -> bool {
-        self.versions
-            .iter()
-            .all(|version| *version >= Some(BINARY_VERSION))
     }
 
     /// Sends a message to a server. A message to this server is handled immediately.
@@ -337,15 +322,9 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
         },
     ];
 
-    const VERSION: u32 = if S::LATEST_RULES > 0 {
-        upgrade::VERSION
-    } else if S::ISSUES_IDS {
-        first_id::VERSION
-    } else if S::INDEXES_PAST {
-        past_index::VERSION
-    } else {
-        BINARY_VERSION
-    };
+    /// Version 4 understands the prefix that switches a state machine's rules.
+    const VERSION: u32 = if S::LATEST_RULES > 0 { 4 } else { 2 };
+    const OLDEST_VERSION: u32 = Self::VERSION;
     const BYTES: bool = true;
     const FRAMES: bool = S::FRAMES;
     const FLUSHES: bool = true;
@@ -395,12 +374,7 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
             framing: options.framing,
             rules: options.rules.clone(),
             times: config.times.clone(),
-            max_value_len: SAFE_TEXT - OVERHEAD,
             max_body_len: config.limits.message() - OVERHEAD,
-            max_command_len: max_command_len(&config.limits),
-            versions: (0..config.servers)
-                .map(|id| (id == config.id).then_some(Self::VERSION))
-                .collect(),
             interval: options.snapshot,
             refusal: Refusal::default(),
             state: State::new(servers, first),
@@ -494,18 +468,14 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
         }
         self.publish(cx, &format!("up {peer}"));
         self.consensus.handle_peer_up(peer);
-        if !cx.is_older_than([0, 1, 6]) {
-            self.consensus.forget_failed_ballots();
-        }
+        self.consensus.forget_failed_ballots();
         self.run(cx);
         self.confirm_again(cx, peer);
         self.announce_allowance_to(cx, peer);
     }
 
-    fn peer_version(&mut self, cx: &mut Cx<'_>, peer: u32, version: u32) {
-        self.versions[peer as usize] = Some(version);
+    fn peer_version(&mut self, cx: &mut Cx<'_>, peer: u32, _: u32) {
         self.send_checksums(cx, Some(peer));
-        self.max_value_len = cx.safe_text().saturating_sub(OVERHEAD);
     }
 
     fn peer_down(&mut self, cx: &mut Cx<'_>, peer: u32) {

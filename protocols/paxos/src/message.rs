@@ -46,10 +46,9 @@ pub(crate) enum Message<'a> {
     /// The positive answer to [`Confirm`](Self::Confirm).
     Confirmed(Ballot, u64),
     /// Which writes the sender's disk has room for. It is written as a confirmation of the ballot
-    /// 0.0, with which nobody leads, so that earlier releases ignore it.
+    /// 0.0, with which nobody leads.
     Allowance(Allowance),
-    /// The leader's checksums and release. Like the next two messages, it requires protocol version
-    /// 1.
+    /// The leader's checksums and release.
     Checksums(Checksums, &'a str),
     /// A follower's report of whether its checksums matched the leader's at this slot.
     Compared(u64, bool),
@@ -379,8 +378,8 @@ impl Message<'_> {
 /// A running checksum over the values of consecutive slots.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct LogChecksum {
-    /// The first slot covered. It is not 0 if the state was restored without a checksum, from the
-    /// snapshot of a peer or of an earlier release.
+    /// The first slot covered. It is not 0 if the state was restored without a checksum, from a
+    /// peer's snapshot or from files that have none.
     pub(crate) from: u64,
     pub(crate) checksum: u64,
 }

@@ -1,20 +1,19 @@
 //! The totally ordered chat: all servers deliver the same messages in the same order.
 
+use crate::command::parse_as_text;
 use crate::value::number_text;
-use alloc::borrow::Cow;
 use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_core::ErrorCode;
+use chatroom_core::units::{EXPECTED_SIZE, parse_size};
 use chatroom_machine::Role;
 use chatroom_replica::budget::WriteSize;
-use chatroom_replica::escape::to_text;
-use chatroom_replica::numbers::{push_number_text, whole_number};
+use chatroom_replica::numbers::{push_number, push_number_text, whole_number};
 use chatroom_replica::state_machine::{
     Answer, Consistency, OLD_RULES, Origin, Reply, Request, StateMachine,
 };
-use chatroom_replica::units::{EXPECTED_SIZE, parse_size};
 use chatroom_replica::usage::Usage;
 use core::hash::{Hash, Hasher};
 
@@ -52,6 +51,26 @@ impl Hash for OrderedChat {
 }
 
 impl OrderedChat {
+    fn append(&mut self, origin: Origin, message: &str) -> Reply {
+        if self.text.len() + message.len() >= MAX_SIZE {
+            return Reply::Client(format!("error {}", Self::FULL).into());
+        }
+        if !self.text.is_empty() {
+            self.text.push(',');
+        }
+        self.text.push_str(message);
+        let server = origin.server as usize;
+        if self.counts.len() <= server {
+            self.counts.resize(server + 1, 0);
+        }
+        self.counts[server] += 1;
+        if self.latest.len() == MAX_REPLAY {
+            self.latest.pop_front();
+        }
+        self.latest.push_back((origin.server, message.len()));
+        Reply::Delivered
+    }
+
     /// Keeps at most the last `size` bytes. The cut is at a comma, since servers agree only on the
     /// text, and not on where its messages begin.
     fn trim(&mut self, size: usize) -> Reply {
@@ -103,12 +122,41 @@ fn count_of(query: &str) -> Option<usize> {
     digits.parse().ok().filter(|_| is_number)
 }
 
+fn parse_line(line: &str, max_len: usize) -> Result<Request<'_>, String> {
+    if let Some(size) = line.strip_prefix("trim ") {
+        let size =
+            parse_size(size).ok_or_else(|| format!("trim \"{size:.40}\": {EXPECTED_SIZE}"))?;
+        let command = [TRIM, format!("{size}").as_bytes()].concat();
+        return Ok(Request::Command(command.into()));
+    }
+    match line.strip_prefix("broadcast ") {
+        None if line == "get" => Ok(Request::Read(Consistency::ReadYourWrites, String::new())),
+        None if line.starts_with("watch ") => match count_of(line) {
+            Some(_) => Ok(Request::Read(Consistency::ReadYourWrites, line.into())),
+            None => Err("watch takes no argument or a number of at most 9 digits".into()),
+        },
+        Some(text) if text.len() > max_len => {
+            let length = text.len();
+            Err(format!(
+                "a text of {length} bytes: expected at most {max_len}"
+            ))
+        }
+        Some(text) if !text.is_empty() => Ok(Request::Command(text.as_bytes().into())),
+        Some(_) | None => {
+            let echo: String = line.chars().take(40).collect();
+            Err(format!(
+                "unknown command {echo:?}: expected get, alive, broadcast TEXT, watch, trim SIZE, \
+                     status or crash"
+            ))
+        }
+    }
+}
+
 /// A command is the payload of a broadcast.
 impl StateMachine for OrderedChat {
     const WORD: &'static str = "order";
     const FULL: &'static str = "the log is full: its limit is 48 MiB, and `trim SIZE` makes room";
     const WATCH_ARGUMENTS: bool = true;
-    const INDEXES_PAST: bool = true;
     const LATEST_RULES: u32 = 1;
 
     fn rules_version(&self) -> u32 {
@@ -117,10 +165,6 @@ impl StateMachine for OrderedChat {
 
     fn set_rules_version(&mut self, version: u32) {
         self.trimmed = self.trimmed.or((version >= 1).then_some(0));
-    }
-
-    fn required_rules_version(command: &[u8]) -> u32 {
-        command.starts_with(TRIM).into()
     }
 
     fn needed_role(command: &[u8]) -> Role {
@@ -155,76 +199,21 @@ impl StateMachine for OrderedChat {
         WriteSize { added, freed: 0 }
     }
 
-    fn parse_bytes(line: &[u8], max_len: usize) -> Result<Request<'_, [u8]>, String> {
-        let line = to_text(line);
-        if let Some(size) = line.strip_prefix("trim ") {
-            let size =
-                parse_size(size).ok_or_else(|| format!("trim \"{size:.40}\": {EXPECTED_SIZE}"))?;
-            return Ok(Request::Command(
-                [TRIM, format!("{size}").as_bytes()].concat().into(),
-            ));
-        }
-        Ok(match line {
-            Cow::Borrowed(line) => Self::parse(line, max_len)?.into(),
-            Cow::Owned(line) => Request::from(Self::parse(&line, max_len)?).into_owned(),
-        })
+    fn parse(line: &[u8], max_len: usize) -> Result<Request<'_>, String> {
+        parse_as_text(line, |line| parse_line(line, max_len))
     }
 
-    fn apply_bytes(&mut self, origin: Origin, command: &[u8]) -> Reply {
+    fn apply(&mut self, origin: Origin, command: &[u8]) -> Reply {
         match command.strip_prefix(TRIM).and_then(whole_number) {
             Some(size) => self.trim(size),
             None => {
-                str::from_utf8(command).map_or(Reply::None, |message| self.apply(origin, message))
+                str::from_utf8(command).map_or(Reply::None, |message| self.append(origin, message))
             }
         }
     }
 
-    fn parse(line: &str, max_len: usize) -> Result<Request<'_>, String> {
-        match line.strip_prefix("broadcast ") {
-            None if line == "get" => Ok(Request::Read(Consistency::ReadYourWrites, String::new())),
-            None if line.starts_with("watch ") => match count_of(line) {
-                Some(_) => Ok(Request::Read(Consistency::ReadYourWrites, line.into())),
-                None => Err("watch takes no argument or a number of at most 9 digits".into()),
-            },
-            Some(text) if text.len() > max_len => {
-                let length = text.len();
-                Err(format!(
-                    "a text of {length} bytes: expected at most {max_len}"
-                ))
-            }
-            Some(text) if !text.is_empty() => Ok(Request::Command(text.into())),
-            Some(_) | None => {
-                let echo: String = line.chars().take(40).collect();
-                Err(format!(
-                    "unknown command {echo:?}: expected get, alive, broadcast TEXT, watch, trim SIZE, \
-                     status or crash"
-                ))
-            }
-        }
-    }
-
-    fn apply(&mut self, origin: Origin, command: &str) -> Reply {
-        if self.text.len() + command.len() >= MAX_SIZE {
-            return Reply::Client(format!("error {}", Self::FULL).into());
-        }
-        if !self.text.is_empty() {
-            self.text.push(',');
-        }
-        self.text.push_str(command);
-        let server = origin.server as usize;
-        if self.counts.len() <= server {
-            self.counts.resize(server + 1, 0);
-        }
-        self.counts[server] += 1;
-        if self.latest.len() == MAX_REPLAY {
-            self.latest.pop_front();
-        }
-        self.latest.push_back((origin.server, command.len()));
-        Reply::Delivered
-    }
-
-    /// Replays recent messages for `watch COUNT`. Messages restored from an earlier release's
-    /// snapshot have no index, and are reported as gaps.
+    /// Replays recent messages for `watch COUNT`. Messages restored from a snapshot without an
+    /// index are reported as gaps.
     fn past(&self, query: &str) -> Option<Vec<String>> {
         let wanted = count_of(query)?.min(MAX_REPLAY);
         let mut lines = Vec::new();
@@ -284,20 +273,22 @@ impl StateMachine for OrderedChat {
         self.text.as_bytes().get(at(from)..at(to)).unwrap_or(&[])
     }
 
-    fn snapshot(&self, text: &mut String) {
-        text.reserve(self.text.len() + 20 * (self.counts.len() + 3));
+    fn write_snapshot(&self, _: &mut Vec<u8>, _: usize, out: &mut Vec<u8>) -> bool {
+        out.reserve(self.text.len() + 20 * (self.counts.len() + 3));
         if let Some(trimmed) = self.trimmed {
-            text.push_str("v1 ");
-            push_number_text(text, trimmed);
+            out.extend_from_slice(b"v1 ");
+            push_number(out, trimmed);
         }
-        push_number_text(text, self.counts.len() as u64);
+        push_number(out, self.counts.len() as u64);
         for count in &self.counts {
-            push_number_text(text, *count);
+            push_number(out, *count);
         }
-        text.push_str(&self.text);
+        out.extend_from_slice(self.text.as_bytes());
+        true
     }
 
-    fn restore(mut snapshot: &str) -> Option<Self> {
+    fn restore(snapshot: &[u8]) -> Option<Self> {
+        let mut snapshot = str::from_utf8(snapshot).ok()?;
         let mut trimmed = None;
         if let Some(rest) = snapshot.strip_prefix("v1 ") {
             snapshot = rest;
@@ -336,7 +327,7 @@ mod tests {
     #[test]
     fn watchers_get_the_last_texts_and_gaps_for_those_of_a_snapshot() {
         let say = |chat: &mut OrderedChat, server, text: &str| {
-            chat.apply(Origin { index: 0, server }, text);
+            chat.apply(Origin { index: 0, server }, text.as_bytes());
         };
         let past = |chat: &OrderedChat, query| chat.past(query).expect("it is one");
         let mut chat = OrderedChat::default();
@@ -349,7 +340,7 @@ mod tests {
             ["delivered 1 a,b", "delivered 0 \u{e4}"]
         );
         assert_eq!(chat.past(""), None, "that is get");
-        let mut chat = OrderedChat::restore(&snapshot_of(&chat)).expect("it is one");
+        let mut chat = OrderedChat::restore(snapshot_of(&chat).as_bytes()).expect("it is one");
         say(&mut chat, 1, "c");
         assert_eq!(past(&chat, "watch 1"), ["delivered 1 c"]);
         assert_eq!(
@@ -361,7 +352,7 @@ mod tests {
         (0..5).for_each(|_| say(&mut chat, 0, &"e".repeat(MAX_REPLAY_BYTES / 4 - 1)));
         assert_eq!(past(&chat, "watch 9").len(), 4);
         for line in ["watch x", "watch +1", "watch 1000000000"] {
-            assert!(OrderedChat::parse(line, 9).is_err(), "{line}");
+            assert!(OrderedChat::parse(line.as_bytes(), 9).is_err(), "{line}");
         }
     }
 
@@ -384,12 +375,12 @@ mod tests {
                         index: 0,
                         server: 0,
                     },
-                    message,
+                    message.as_bytes(),
                 );
             }
             chat.trim(size);
             assert_eq!(chat.latest.len(), kept.split_terminator(',').count());
-            let chat = OrderedChat::restore(&snapshot_of(&chat)).expect("it is one");
+            let chat = OrderedChat::restore(snapshot_of(&chat).as_bytes()).expect("it is one");
             assert_eq!(chat.shared(chat.read("").from, 7), kept.as_bytes());
         }
     }
@@ -397,7 +388,7 @@ mod tests {
     #[test]
     fn an_index_is_restored_only_if_it_fits() {
         let past = |index| {
-            let mut chat = OrderedChat::restore("2 1 1 a,b,\u{e4}").expect("it is one");
+            let mut chat = OrderedChat::restore("2 1 1 a,b,\u{e4}".as_bytes()).expect("it is one");
             chat.restore_past_index(index);
             chat.past("watch 9").expect("it is one")
         };
@@ -418,12 +409,12 @@ mod tests {
             server: 2,
         };
         for line in ["broadcast  a ", "broadcast b,c"] {
-            let Ok(Request::Command(text)) = OrderedChat::parse(line, 9) else {
+            let Ok(Request::Command(text)) = OrderedChat::parse(line.as_bytes(), 9) else {
                 panic!("{line}");
             };
             assert_eq!(chat.apply(origin, &text), Reply::Delivered);
         }
-        let chat = OrderedChat::restore(&snapshot_of(&chat)).expect("it is one");
+        let chat = OrderedChat::restore(snapshot_of(&chat).as_bytes()).expect("it is one");
         let answer = chat.read("");
         assert_eq!(answer.head, "messages ");
         assert_eq!(chat.shared(answer.from, answer.to), b" a ,b,c");
@@ -431,7 +422,7 @@ mod tests {
         assert_eq!(chat.missed(&OrderedChat::default()), [(2, 2)]);
         assert_eq!(chat.missed(&chat), []);
         for line in ["", "get all", "broadcast", "broadcast 0123456789", "say a"] {
-            assert!(OrderedChat::parse(line, 9).is_err(), "{line}");
+            assert!(OrderedChat::parse(line.as_bytes(), 9).is_err(), "{line}");
         }
     }
 }

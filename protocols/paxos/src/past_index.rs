@@ -1,16 +1,15 @@
 //! Stores and transfers the state machine's [history index](StateMachine::past_index) along with
 //! each snapshot. The index lets a server replay past messages to watchers.
 //!
-//! The index is kept outside the snapshot for two reasons. Earlier releases must still be able to
-//! read snapshots. Also, servers compare checksums of their snapshots, but their indexes may
-//! differ: a server that started from a snapshot without an index has a shorter one for a while.
+//! The index is kept outside the snapshot, because servers compare checksums of their snapshots, but
+//! their indexes may differ: a server that started from a snapshot without an index has a shorter
+//! one for a while.
 //!
-//! - On disk, the index follows the log's checksum in the [`SUM`](crate::SUM) record, where earlier
-//!   releases ignore it. That record and the snapshot are in different files, which become durable
-//!   in any order, so the record is stored before the snapshot, and has an entry for the previous
-//!   snapshot too. After a crash, one of the entries fits.
-//! - In a transfer to a peer whose release supports the index, `~LENGTH INDEX` precedes the
-//!   snapshot, with the index's length in bytes.
+//! - On disk, the index follows the log's checksum in the [`SUM`](crate::SUM) record. That record
+//!   and the snapshot are in different files, which become durable in any order, so the record is
+//!   stored before the snapshot, and has an entry for the previous snapshot too. After a crash, one
+//!   of the entries fits.
+//! - In a transfer, `~LENGTH INDEX` precedes the snapshot, with the index's length in bytes.
 
 use crate::state::State;
 use alloc::format;
@@ -19,15 +18,13 @@ use alloc::vec::Vec;
 use chatroom_replica::numbers::number;
 use chatroom_replica::state_machine::StateMachine;
 
-/// The first protocol version that accepts a history index in a snapshot transfer.
-pub(crate) const VERSION: u32 = 3;
-/// Separates the entries of a record. Earlier releases need the space after the checksum.
+/// Separates the entries of a record.
 const SEPARATOR: &str = " \n";
 
 /// Encodes the history index that precedes a snapshot in a transfer. Returns nothing if the index
-/// is empty or the peer's `version` is too old.
-pub(crate) fn prefix(index: &str, version: u32) -> Vec<u8> {
-    if index.is_empty() || version < VERSION {
+/// is empty.
+pub(crate) fn prefix(index: &str) -> Vec<u8> {
+    if index.is_empty() {
         return Vec::new();
     }
     format!("~{} {index}", index.len()).into_bytes()

@@ -35,13 +35,13 @@ impl Proposals {
         self.queue.is_empty()
     }
 
-    /// Returns the value to propose next. `prefix` returns the number for the value's `#NUMBER `
+    /// Returns the value to propose next. `prefix` is the number for the value's `#NUMBER `
     /// prefix, if it needs one. That prefix sets the start of a new log's ids, or upgrades the
     /// state machine's rules.
-    pub(crate) fn next(&mut self, prefix: impl FnOnce(&Batch) -> Option<u64>) -> Option<Value> {
+    pub(crate) fn next(&mut self, prefix: Option<u64>) -> Option<Value> {
         self.queue
             .pop_front()
-            .map(|batch| Value::with_first_id(prefix(&batch), &batch))
+            .map(|batch| Value::with_first_id(prefix, &batch))
     }
 
     /// Queues commands. Skips a command that is already proposed or decided, and one

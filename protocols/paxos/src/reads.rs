@@ -7,7 +7,7 @@
 //! A client is *blocked* while it has unanswered queries: its later commands are held back until
 //! then, unless a write can [carry](crate::carried) the queries.
 
-use crate::carried::{self, Carried};
+use crate::carried::Carried;
 use crate::change::MembershipRequest;
 use crate::message::{Message, PaxosMessage};
 use crate::reasons::Unanswered;
@@ -369,7 +369,6 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             || !blocked.is_open
             || !blocked.due.is_empty()
             || cx.is_backpressured(client)
-            || cx.is_older_than(carried::SINCE)
         {
             return false;
         }

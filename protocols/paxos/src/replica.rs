@@ -11,7 +11,7 @@ use crate::proposals::Proposals;
 use crate::record::Record;
 use crate::rules::{Defect, Rules};
 use crate::value::Value;
-use crate::{Cx, Paxos, injected_bugs, upgrade};
+use crate::{Cx, Paxos, injected_bugs};
 use chatroom_consensus::{ALPHA, Output};
 use chatroom_replica::read_index::Rounds;
 use chatroom_replica::state_machine::{Reply, StateMachine};
@@ -146,12 +146,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     pub(crate) fn propose(&mut self, cx: &mut Cx<'_>) {
         self.inject_forged_promises(cx.now());
         let waits = !self.proposals.are_empty() || self.reads.rounds.waits();
-        let first_id = self.choose_first_id(cx.now());
-        let may_upgrade = !self.proposals.are_empty() && self.may_upgrade();
-        let prefix = |batch: &_| {
-            let upgrades = may_upgrade && upgrade::is_wanted(&self.state.machine, batch);
-            first_id.or(upgrades.then_some(upgrade::NO_FIRST_ID))
-        };
+        let prefix = self.choose_prefix(cx.now());
         self.consensus
             .propose(cx.now(), waits, || self.proposals.next(prefix));
         self.run(cx);

@@ -16,7 +16,7 @@ use crate::reasons::Unanswered;
 use crate::record::Record;
 use crate::rules::Rules;
 use crate::value::{Batch, Entries, Entry, push_next};
-use crate::{Cx, ErrorCode, Paxos, first_id, injected_bugs};
+use crate::{Cx, ErrorCode, MAX_VALUE_LEN, Paxos, first_id, injected_bugs};
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
 use alloc::vec::Vec;
@@ -319,7 +319,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             return;
         };
         while self.requests.storing.is_none()
-            && let batch = self.requests.next_entries(self.id, self.max_value_len)
+            && let batch = self.requests.next_entries(self.id, MAX_VALUE_LEN)
             && !batch.bytes().is_empty()
         {
             if to == self.id {
@@ -337,13 +337,12 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         injected_bugs::inject_double_apply(&self.rules, &mut self.proposals.streams, || {
             Entries::of(entries).next()
         });
-        let reserved = if self.may_set_first_id() || self.has_old_rules() {
+        let reserved = if self.state.awaits_first_id() || self.state.has_old_rules() {
             first_id::MAX_LEN
         } else {
             0
         };
-        self.proposals
-            .push(entries, end, self.max_value_len - reserved);
+        self.proposals.push(entries, end, MAX_VALUE_LEN - reserved);
     }
 
     /// Proposes a server's commands, or forwards them to the leader.

@@ -18,7 +18,7 @@ use crate::record::Record;
 use crate::rules::{Defect, Rules};
 use crate::space::metered_size;
 use crate::state::State;
-use crate::{Cx, LOG, Paxos, SNAPSHOT, SUM};
+use crate::{Cx, LOG, MAX_VALUE_LEN, Paxos, SNAPSHOT, SUM};
 use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
@@ -26,7 +26,6 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use chatroom_machine::{Duration, Instant, RECORD_MAX, VolumeId};
 use chatroom_replica::compaction::Compaction;
-use chatroom_replica::escape::to_text;
 use chatroom_replica::room::Room;
 use chatroom_replica::state_machine::StateMachine;
 use chatroom_replica::transfer::Cursor;
@@ -346,12 +345,9 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             checksum,
             past_index,
             metered,
-            mut bytes,
+            bytes,
             ..
         } = draft;
-        if !self.all_support_binary() && bytes.contains(&b'\n') {
-            bytes = to_text(&bytes).into_owned().into_bytes();
-        }
         self.snapshots.unmetered = (bytes.len() as u64).saturating_sub(metered);
         let bytes = Arc::new(bytes);
         if let Some(saving) = &mut self.snapshots.saving {
@@ -541,7 +537,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             return;
         };
         let slot = newest.slot;
-        let prefix = past_index::prefix(&self.snapshots.past_index, cx.version_of(peer));
+        let prefix = past_index::prefix(&self.snapshots.past_index);
         let length = prefix.len() + bytes.len();
         let wanted = Cursor {
             slot: wanted_slot,
@@ -556,11 +552,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
                 Some(offset) => &bytes[offset..],
                 None => &prefix[offset..],
             };
-            // Earlier releases require each chunk to end on a UTF-8 character boundary.
-            let cuts = |to: &usize| rest.get(*to).is_some_and(|byte| byte & 0xc0 == 0x80);
-            let most = rest.len().min(self.max_value_len);
-            let to = (most.saturating_sub(3).max(1)..=most).rfind(|to| !cuts(to));
-            let to = to.unwrap_or(most);
+            let to = rest.len().min(MAX_VALUE_LEN);
             let chunk = Message::SnapshotChunk {
                 slot,
                 length: length as u64,

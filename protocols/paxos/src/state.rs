@@ -3,9 +3,9 @@
 //!
 //! A server's sequence numbers start anew in each epoch.
 
+use crate::first_id::{self, NO_FIRST_ID};
 use crate::message::LogChecksum;
 use crate::value::{Entry, Value};
-use crate::{first_id, upgrade};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec;
@@ -14,6 +14,9 @@ use chatroom_consensus::{Members, Memberships};
 use chatroom_replica::numbers::number;
 use chatroom_replica::state_machine::{Origin, Reply, StateMachine, write_all};
 use core::fmt::Write;
+
+/// The version of the state machine's rules to which a value with a [prefix](first_id) switches.
+const PREFIXED_RULES: u32 = 1;
 
 /// The table that deduplicates commands: for each server, the epoch and sequence number of its last
 /// applied command. Its size is fixed.
@@ -89,7 +92,7 @@ pub(crate) struct State<S> {
     pub(crate) checksum: LogChecksum,
     pub(crate) streams: Streams,
     pub(crate) memberships: Memberships,
-    /// The number from which the service counts its ids, unless an earlier release began the log.
+    /// The number from which the service counts its ids, unless the log began without one.
     first_id: Option<u64>,
     pub(crate) machine: S,
 }
@@ -108,6 +111,16 @@ impl<S: StateMachine> State<S> {
         }
     }
 
+    /// Returns whether the next value could be the one that sets the first id.
+    pub(crate) const fn awaits_first_id(&self) -> bool {
+        S::ISSUES_IDS && self.index == 0
+    }
+
+    /// Returns whether the log has yet to switch to the state machine's latest rules.
+    pub(crate) fn has_old_rules(&self) -> bool {
+        self.machine.rules_version() < S::LATEST_RULES
+    }
+
     /// Applies the value of the next slot. Calls `on_command` before each command that takes effect,
     /// and again with its reply. A change of members is in force `window` slots later.
     pub(crate) fn apply(
@@ -120,11 +133,11 @@ impl<S: StateMachine> State<S> {
             self.memberships.apply(window, self.next, change);
         }
         if let Some(first_id) = value.first_id() {
-            if S::ISSUES_IDS && self.index == 0 && first_id != upgrade::NO_FIRST_ID {
+            if self.awaits_first_id() && first_id != NO_FIRST_ID {
                 self.first_id = Some(first_id);
                 self.machine.set_first_id(first_id);
             }
-            self.machine.set_rules_version(upgrade::RULES);
+            self.machine.set_rules_version(PREFIXED_RULES);
         }
         self.next += 1;
         self.bytes += value.bytes().len() as u64;
@@ -138,7 +151,7 @@ impl<S: StateMachine> State<S> {
             self.index += 1;
             if self.streams.admit(&entry) {
                 on_command(&self.machine, &entry, None);
-                let reply = self.machine.apply_bytes(origin, entry.command);
+                let reply = self.machine.apply(origin, entry.command);
                 on_command(&self.machine, &entry, Some(reply));
             }
         }
@@ -202,7 +215,7 @@ impl<S: StateMachine> State<S> {
     /// `servers` servers. `first` is the initial membership, which snapshots omit.
     pub(crate) fn restore(mut bytes: &[u8], servers: usize, first: &Members) -> Option<Self> {
         let state = Self::restore_head(&mut bytes, servers, first)?;
-        let mut machine = S::restore_bytes(bytes)?;
+        let mut machine = S::restore(bytes)?;
         if let Some(first_id) = state.first_id {
             machine.set_first_id(first_id);
         }
@@ -263,8 +276,7 @@ mod tests {
     fn replicas_that_keep_different_histories_are_compared_as_equal() {
         let mut state = State::<crate::KeyValue>::new(1, Members::initial(0..1));
         for (after, line) in (0..).zip(["revision", "put a 1", "put b 2", "delete a"]) {
-            let Ok(crate::Request::Command(command)) =
-                crate::KeyValue::parse_bytes(line.as_bytes(), 100)
+            let Ok(crate::Request::Command(command)) = crate::KeyValue::parse(line.as_bytes(), 100)
             else {
                 panic!("{line} is a command");
             };

@@ -92,9 +92,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             return;
         }
         for command in due.into_iter().map(S::timer_command) {
-            if let Ok(command) = self.encode_for_peers(&command) {
-                self.handle_command(cx, INTERNAL_CLIENT, &command, now);
-            }
+            self.handle_command(cx, INTERNAL_CLIENT, &command, now);
         }
     }
 }

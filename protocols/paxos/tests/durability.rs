@@ -95,7 +95,8 @@ fn server_ends_at_the_step_that_the_client_chose() {
         ("crashAfterP2b", decide),
     ] {
         let (output, ended) = crash(command);
-        let received = output.lines().last();
+        // The checksums of a new leader belong to none of these steps.
+        let received = output.lines().rfind(|line| !line.contains(" sums "));
         assert_eq!(received, Some(&*format!("paxos 0 {last}")), "{command}");
         assert!(ended, "{command}");
     }

@@ -9,7 +9,7 @@ fn fill<S: StateMachine>(command: fn(u64, &str) -> String) -> usize {
     let mut machine = S::default();
     let value = "x".repeat(60_000);
     let refused = (0..2_000).any(|index| {
-            let reply = machine.apply(Origin { index, server: 0 }, &command(index, &value));
+            let reply = machine.apply(Origin { index, server: 0 }, command(index, &value).as_bytes());
             matches!(reply, Reply::Client(line) if line.starts_with("error the") && line.contains("is full: "))
         });
     assert!(refused);
@@ -24,8 +24,7 @@ fn full_service_still_has_a_snapshot() {
         fill::<ChatRoom>(|index, value| format!("{index} {value}")),
         fill::<OrderedChat>(|_, value| value.into()),
     ] {
-        // The second 0.1.0 release reads records of 64 MiB, of which sessions and the state of the
-        // log itself need a part.
+        // Sessions and the state of the log itself need room in the same record.
         assert!((39 << 20..56 << 20).contains(&size), "{size}");
     }
 }
@@ -35,7 +34,10 @@ fn store_of_tiny_pairs_keeps_its_room_and_has_a_snapshot_under_the_new_rules() {
     const PAIRS: usize = 10_000;
     let mut store = KeyValue::default();
     for index in 0..PAIRS as u64 {
-        store.apply(Origin { index, server: 0 }, &format!("put {index:04} "));
+        store.apply(
+            Origin { index, server: 0 },
+            format!("put {index:04} ").as_bytes(),
+        );
     }
     let before = store.usage().expect("it has a quota");
     store.set_rules_version(1);

@@ -52,16 +52,16 @@ fn chunks_of_transfers_with_and_without_an_index_are_not_mixed() {
     let plain = "5 2 0 1 2 a,b,c";
     let indexed = format!("~8 0 3 0 1 {plain}");
     let mut server = start(3, Disk::default());
-    let [old, new] = [(1, 2), (2, 3)].map(|(peer, version)| {
+    let [without, with] = [1, 2].map(|peer| {
         let link = server.accept(LINKS);
-        let hello = format!("ping {peer}\nhello order 1 3 5 messages={version}\n");
+        let hello = format!("ping {peer}\nhello order 1 3 5 messages=4\n");
         server.send(link, &hello);
         (peer, link)
     });
     for ((peer, link), transfer, range) in [
-        (old, plain, 0..10),
-        (new, &indexed, 10..plain.len()),
-        (new, &indexed, 0..indexed.len()),
+        (without, plain, 0..10),
+        (with, &indexed, 10..plain.len()),
+        (with, &indexed, 0..indexed.len()),
     ] {
         let length = transfer.len();
         let at = range.start;

@@ -1,5 +1,5 @@
-//! What a later release adds: this one skips messages and fields that it does not know, and refuses
-//! records that it can't read, with the release that is needed.
+//! Other releases. A server refuses an outdated peer, skips a newer peer's unknown messages and
+//! fields, and refuses records that it can't read, with the release that is needed.
 
 use chatroom_core::{Config, LINKS, MASTERS, Node};
 use chatroom_machine::{Action, Halt, Instant, Machine};
@@ -26,14 +26,21 @@ fn keeps_link(version: u32, message: &str) -> bool {
     let link = solo.accept(LINKS);
     let lines = format!("ping 1\nhello kv 1 3 5 messages={version}\nkv 1 {message}\nping 1\n");
     solo.send(link, &lines);
+    solo.read(link);
     solo.open.contains(&link)
+}
+
+#[test]
+fn an_outdated_peer_is_refused() {
+    assert!(keeps_link(4, "tip 0"));
+    assert!(!keeps_link(3, "tip 0"));
 }
 
 #[test]
 fn additions_of_a_newer_peer_are_skipped() {
     for message in ["later 1 2", "later", "tip 0 later"] {
         assert!(keeps_link(1_000, message), "{message}");
-        assert!(!keeps_link(1, message), "{message}");
+        assert!(!keeps_link(4, message), "{message}");
     }
     assert!(
         !keeps_link(1_000, "tip x"),
@@ -41,9 +48,8 @@ fn additions_of_a_newer_peer_are_skipped() {
     );
 }
 
-/// Returns what a server sends to the leader, server 1, for a client that puts these bytes, if its
-/// peers announce these versions.
-fn request(versions: [u32; 2], value: &[u8]) -> Vec<u8> {
+/// Returns what a server sends to the leader, server 1, for a client that puts these bytes.
+fn request(value: &[u8]) -> Vec<u8> {
     let mut solo = Solo::started(node(3));
     solo.sync(LOG);
     let mut accept = |listener, bytes: &[u8]| {
@@ -51,41 +57,27 @@ fn request(versions: [u32; 2], value: &[u8]) -> Vec<u8> {
         solo.bytes(conn, bytes);
         conn
     };
-    let links = [1, 2].map(|peer| {
-        let version = versions[peer - 1];
-        let hello = format!("ping {peer}\nhello kv 1 3 5 messages={version}\n");
-        let status = if peer == 1 { "1.1 1 1 0" } else { "- 1 1 0" };
-        let status = format!("kv {peer} status {status}\n");
-        accept(LINKS, (hello + &status).as_bytes())
-    });
+    let link = accept(
+        LINKS,
+        b"ping 1\nhello kv 1 3 5 messages=4\nkv 1 status 1.1 1 1 0\n",
+    );
     let command = [format!("put 1-a {}-", value.len()).as_bytes(), value].concat();
     accept(
         MASTERS,
         &[format!("{}-", command.len()).as_bytes(), &command].concat(),
     );
-    let mut sent = solo.take(links[0], usize::MAX);
+    let mut sent = solo.take(link, usize::MAX);
     let at = sent.windows(8).position(|window| window == b"request ");
     sent.split_off(at.expect("it knows the leader"))
 }
 
-/// Bytes are sent as they are once all servers take them, and escaped until then.
 #[test]
-fn earlier_releases_receive_text() {
+fn bytes_are_sent_unescaped_although_a_server_was_never_seen() {
     let value = [b'\n'; 20];
-    let text = "%0a".repeat(20);
-    let bytes = [&b"put a \n20 "[..], &value].concat();
-    let ends = |sent: &[u8], with: &[u8]| {
-        sent.strip_suffix(b"\n")
-            .is_some_and(|request| request.ends_with(with))
-    };
-    for versions in [[0, 0], [1, 2], [2, 1]] {
-        let sent = request(versions, &value);
-        assert!(ends(&sent, text.as_bytes()), "{}", sent.escape_ascii());
-    }
-    let sent = request([2, 2], &value);
-    assert!(ends(&sent, &bytes), "{}", sent.escape_ascii());
-    let long = request([2, 2], &[0xff; 60_000]);
-    assert!(long.len() < 61_000, "it counts once");
+    let sent = request(&value);
+    let expected = [&b"put a \n20 "[..], &value, b"\n"].concat();
+    assert!(sent.ends_with(&expected), "{}", sent.escape_ascii());
+    assert!(request(&[0xff; 60_000]).len() < 61_000, "it counts once");
 }
 
 /// Returns why a server of this grid refuses these records.

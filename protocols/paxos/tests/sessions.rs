@@ -6,7 +6,7 @@ use chatroom_replica::state_machine::snapshot_of;
 const MAX_SESSIONS: usize = 1_024;
 
 fn execute(store: &mut Sessions<KeyValue>, index: u64, line: &str) -> String {
-    match Sessions::<KeyValue>::parse(line, 100) {
+    match Sessions::<KeyValue>::parse(line.as_bytes(), 100) {
         Ok(Request::Command(command)) => match store.apply(Origin { index, server: 0 }, &command) {
             Reply::Client(line) => line.into_owned(),
             Reply::None | Reply::AllClients(_) | Reply::Delivered => panic!("{line}"),
@@ -21,7 +21,7 @@ fn repeated_command_takes_effect_once() {
     let mut store = Sessions::default();
     assert_eq!(execute(&mut store, 5, "session"), "session 5");
     assert_eq!(execute(&mut store, 6, "@5 1 cas a - 1"), "ok");
-    let mut store = Sessions::restore(&snapshot_of(&store)).expect("it is one");
+    let mut store = Sessions::restore(snapshot_of(&store).as_bytes()).expect("it is one");
     assert_eq!(
         execute(&mut store, 7, "@5 1 cas a - 1"),
         "ok",
@@ -40,7 +40,10 @@ fn repeated_command_takes_effect_once() {
         "@5 1 incr a",
         "session 1",
     ] {
-        assert!(Sessions::<KeyValue>::parse(line, 100).is_err(), "{line}");
+        assert!(
+            Sessions::<KeyValue>::parse(line.as_bytes(), 100).is_err(),
+            "{line}"
+        );
     }
 }
 
@@ -57,13 +60,10 @@ fn least_recently_used_session_is_evicted() {
 }
 
 #[test]
-fn a_full_table_asks_for_the_rules_that_hold_more() {
+fn the_latest_rules_hold_more_sessions() {
     let mut store = Sessions::<KeyValue>::default();
+    store.set_rules_version(1);
     for index in 0..=65_536 {
-        if store.rules_version() < store.wanted_rules_version(b"session") {
-            assert_eq!(index, MAX_SESSIONS as u64);
-            store.set_rules_version(1);
-        }
         execute(&mut store, index, "session");
     }
     assert!(execute(&mut store, 70_000, "@0 1 put a 1").starts_with("error no session"));

@@ -1,7 +1,7 @@
 //! What a server adds to the key-value store: the time of leases and of clients that watch,
-//! backups, and commands that earlier releases don't know.
+//! backups, and the switch of an old log's rules.
 
-use chatroom_core::{Config, LINKS, MASTERS, Node};
+use chatroom_core::{Config, MASTERS, Node};
 use chatroom_machine::{Checks, Conn, Duration, Machine};
 use chatroom_paxos::{KeyValue, LOG, Options, OrderedChat, Paxos, SNAPSHOT, StateMachine};
 use chatroom_test_drivers::{Disk, Solo};
@@ -72,7 +72,7 @@ impl<S: StateMachine> Server<S> {
             text.push_str(part);
             if kind != "part" {
                 assert_eq!(kind, "last");
-                return KeyValue::restore(&text).expect("it is whole");
+                return KeyValue::restore(text.as_bytes()).expect("it is whole");
             }
         }
     }
@@ -143,7 +143,7 @@ fn backup_has_the_state_of_its_beginning() {
         parts += 1;
         assert_eq!(server.ask(writer, "txn put 8 new delete 7"), "ok");
     });
-    assert_eq!((parts, backup.size().0), (3, 9));
+    assert_eq!((parts, backup.size().0), (4, 9));
     assert_eq!(backup.get(b"8"), Some(old.as_bytes()));
     for (silence, reply) in [(29_999, "part "), (30_000, "error expired ")] {
         let reader = server.client();
@@ -180,94 +180,53 @@ fn survivor_gives_what_it_accepted_up_to_the_first_hole() {
     assert_eq!(own, Some(&b"1"[..]), "its own state has only decisions");
 }
 
-#[test]
-fn new_commands_wait_until_all_members_know_them() {
-    for (members, versions, refused_for) in [
-        (&[0, 1, 2][..], &[2, 1][..], Some(2)),
-        (&[0, 1, 2], &[2], Some(2)),
-        (&[0, 1], &[2, 1], Some(2)),
-        (&[0, 1], &[2], None),
-        (&[0, 1, 2], &[2, 2], None),
-    ] {
-        let mut config = Config::<Options>::new(0, 3);
-        config.incarnation = 9;
-        config.protocol.members = members.to_vec();
-        let mut server = Server::new(config, Disk::default());
-        for (peer, version) in (1..).zip(versions) {
-            let link = server.solo.accept(LINKS);
-            server.ask(
-                link,
-                &format!(
-                    "ping {peer}\nhello kv 1 3 5 messages={version}\nkv {peer} status - 1 1 0"
-                ),
-            );
-        }
-        let client = server.client();
-        let reply = server.ask(client, "cad a 1");
-        match refused_for {
-            None => assert_eq!(reply, "", "it waits for a leader"),
-            Some(id) => assert!(
-                reply.starts_with("error unavailable ") && reply.contains(&format!("server {id} ")),
-                "{members:?} {versions:?}: {reply}"
-            ),
-        }
-    }
-}
-
-/// Returns the only voter of a grid of two, whose peer announces this version.
-fn beside_learner(incarnation: u64, version: u32, disk: Disk) -> (Server, Conn) {
-    let mut config = Config::<Options>::new(0, 2);
+/// Returns a single server in this incarnation, and a client.
+fn single_in(incarnation: u64, disk: Disk) -> (Server, Conn) {
+    let mut config = Config::<Options>::new(0, 1);
     config.incarnation = incarnation;
-    config.protocol.members = vec![0];
     let mut server = Server::new(config, disk);
-    let link = server.solo.accept(LINKS);
-    let hello = format!("ping 1\nhello kv 1 2 5 messages={version}\nkv 1 status - 0 0 0\n");
-    server.solo.bytes(link, hello.as_bytes());
     let client = server.client();
     (server, client)
 }
 
 #[test]
 fn lease_survives_a_restart_but_not_a_new_history() {
-    let (mut server, client) = beside_learner(9, 4, Disk::default());
+    let (mut server, client) = single_in(9, Disk::default());
     let lease = server.ask(client, "lease 1000");
     for (disk, expected) in [
         (server.solo.disk, "ok"),
         (Disk::default(), "error expired "),
     ] {
-        let (mut server, client) = beside_learner(10, 4, disk);
+        let (mut server, client) = single_in(10, disk);
         assert_ne!(server.ask(client, "lease 1000"), lease);
         let reply = server.ask(client, &lease.replace("lease", "renew"));
         assert!(reply.starts_with(expected), "{reply}");
     }
 }
 
-#[test]
-fn log_begun_beside_an_earlier_release_keeps_its_ids() {
-    let (mut server, client) = beside_learner(9, 2, Disk::default());
-    assert_eq!(server.ask(client, "lease 1000"), "lease 1");
-    let (mut server, client) = beside_learner(10, 4, server.solo.disk);
-    assert_eq!(server.ask(client, "lease 1000"), "lease 2");
+/// Returns the disk of a server whose log has one decided command, and no prefix that switches rules.
+fn old_log(command: &str) -> Disk {
+    let accepted = format!("a 0 1.0 {} 0 5 1 0 {command}", command.len());
+    Disk::of(LOG, &["i 5", "e 5", "p 1.0", &accepted, "d 1"])
 }
 
 #[test]
-fn old_log_switches_its_rules_when_a_client_needs_it_and_all_servers_can() {
-    let (mut server, client) = beside_learner(9, 2, Disk::default());
-    assert_eq!(server.ask(client, "put a %ff"), "ok");
-    for line in ["stat a", "commit put a 2", "ttl 100 a 2"] {
-        let reply = server.ask(client, line);
-        assert!(
-            reply.starts_with("error rejected ") && reply.ends_with("server 1"),
-            "{reply}"
-        );
-    }
-    let (mut server, client) = beside_learner(10, 4, server.solo.disk);
-    assert_eq!(server.ask(client, "put b 1"), "ok");
+fn old_log_switches_its_rules_with_the_next_command_and_keeps_its_ids() {
+    let (mut server, client) = single_in(9, old_log("put a %ff"));
+    assert_eq!(server.ask(client, "get a"), "value %ff");
     assert_eq!(server.solo.server.protocol().machine().rules_version(), 0);
+    assert_eq!(server.ask(client, "put b 1"), "ok");
+    assert_eq!(server.solo.server.protocol().machine().rules_version(), 1);
+    assert_eq!(server.ask(client, "lease 1000"), "lease 1");
+    let (mut server, client) = single_in(10, server.solo.disk);
     assert_eq!(server.ask(client, "stat a"), "stat 1 %ff");
-    assert_eq!(server.ask(client, "put b 2"), "ok");
-    let (mut server, client) = beside_learner(11, 4, server.solo.disk);
-    assert_eq!(server.ask(client, "stat b"), "stat 2 2");
+    assert_eq!(server.ask(client, "stat b"), "stat 2 1");
+}
+
+#[test]
+fn old_log_switches_its_rules_for_a_query_that_needs_them() {
+    let (mut server, client) = single_in(9, old_log("put a %ff"));
+    assert_eq!(server.ask(client, "stat a"), "stat 1 %ff");
 }
 
 #[test]

@@ -87,7 +87,7 @@ impl Allowance {
         all.get(index).copied().unwrap_or(Self::UNLIMITED)
     }
 
-    /// Encodes it so that earlier releases, which expect the free bytes, are no bolder than this one.
+    /// Encodes it as a number, which grows with what is allowed.
     #[must_use]
     pub fn to_number(self) -> u64 {
         match self {
@@ -437,8 +437,6 @@ impl Budget {
         let allowance = match self.capacity.checked_sub(needed.growth + recovered) {
             _ if free < room.unit / 2 && !is_compacting => Allowance::Nothing,
             _ if to_compact > 0 || self.capacity < needed.overwrites => Allowance::Deletes,
-            // What a roomy disk reports is the same as in earlier releases, whose recordings replay.
-            Some(spare) if spare >= free - free / 16 => Allowance::Growth(free),
             Some(spare) => Allowance::Growth(spare + yielding),
             None if self.capacity >= needed.reserve => Allowance::Reserve,
             None => Allowance::Overwrites,

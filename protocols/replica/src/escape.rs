@@ -2,7 +2,7 @@
 //!
 //! A word has one of two forms. An *escaped* word is text in which `%XX` stands for a byte, as in a
 //! URL. A *length-prefixed* word is a newline, the length in decimal, a space, and the raw bytes.
-//! Line-based clients and earlier releases understand only escaped words. Escaped text contains no
+//! Line-based clients understand only escaped words. Escaped text contains no
 //! newline, so a newline always starts a length-prefixed word.
 
 use crate::numbers::{number, push_number};
@@ -83,7 +83,7 @@ pub fn last_word(bytes: &[u8]) -> Option<Cow<'_, [u8]>> {
     rest.is_empty().then_some(word.into())
 }
 
-/// Converts a command or snapshot to escaped text, which people and earlier releases can read.
+/// Converts a command or snapshot to escaped text, which people and line-based clients can read.
 #[must_use]
 pub fn to_text(bytes: &[u8]) -> Cow<'_, str> {
     let split = |bytes: &'_ [u8]| bytes.iter().position(|byte| *byte == b'\n');

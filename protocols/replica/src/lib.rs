@@ -2,11 +2,8 @@
 //! `chatroom-paxos` runs one replica group, and `chatroom-agents` runs many. Each has its own
 //! messages and files, and both take their rules from this crate, which does no I/O.
 //!
-//! **This crate is internal.** What it gains from version 0.1.5 on is not offered to users, and may
-//! change in any release. What earlier releases have offered stays.
-//!
-//! A service implements [`StateMachine`]. The hidden modules serve only those two *hosts*, the
-//! key-value store and the command lines, which depend on this crate's exact version.
+//! A service implements [`StateMachine`]. The modules serve those two *hosts*, the key-value store
+//! and the command lines.
 //!
 //! The two hosts differ in three ways, on purpose:
 //!
@@ -25,35 +22,21 @@ extern crate alloc;
 #[cfg(test)]
 extern crate std;
 
-#[doc(hidden)]
 pub mod budget;
-#[doc(hidden)]
 pub mod compaction;
-#[doc(hidden)]
 pub mod escape;
-#[doc(hidden)]
 pub mod framing;
-#[doc(hidden)]
 pub mod numbers;
-#[doc(hidden)]
 pub mod read_index;
-#[doc(hidden)]
 pub mod room;
-#[doc(hidden)]
 pub mod sessions;
-#[doc(hidden)]
 pub mod state_machine;
-#[doc(hidden)]
 pub mod subscriptions;
-#[doc(hidden)]
 pub mod transfer;
-#[doc(hidden)]
 pub mod usage;
-#[doc(hidden)]
 pub mod watches;
 
 #[doc(inline)]
 pub use chatroom_core::units;
 pub use sessions::Sessions;
-#[doc(inline)]
 pub use state_machine::{Answer, Consistency, Origin, Reply, Request, StateMachine};

@@ -11,7 +11,7 @@ pub use table::{
 use crate::budget::WriteSize;
 use crate::escape::to_text;
 use crate::numbers::{number, push_number};
-use crate::state_machine::{Answer, Origin, Reply, Request, StateMachine, write_text};
+use crate::state_machine::{Answer, Origin, Reply, Request, StateMachine};
 use crate::usage::Usage;
 use crate::watches::ChangeLog;
 use alloc::borrow::Cow;
@@ -78,7 +78,7 @@ impl<S: StateMachine> Sessions<S> {
             Admission::Repeated(CachedReply(line)) => return Reply::Client(line.clone()),
             Admission::Refused(error) => return Reply::Client(error.into()),
         }
-        let reply = self.service.apply_bytes(origin, command);
+        let reply = self.service.apply(origin, command);
         // Do not cache a transient error: the client will retry with the same number.
         if let Reply::Client(line) = &reply
             && line.strip_prefix("error ").map(S::error_code) != Some(ErrorCode::Unavailable)
@@ -123,7 +123,6 @@ impl<S: StateMachine> StateMachine for Sessions<S> {
     const BACKUPS: bool = S::BACKUPS;
     const WATCH_ARGUMENTS: bool = S::WATCH_ARGUMENTS;
     const SUBSCRIPTIONS: bool = S::SUBSCRIPTIONS;
-    const INDEXES_PAST: bool = S::INDEXES_PAST;
     const ISSUES_IDS: bool = true;
     const LATEST_RULES: u32 = S::LATEST_RULES;
 
@@ -150,11 +149,7 @@ impl<S: StateMachine> StateMachine for Sessions<S> {
         S::frame(line)
     }
 
-    fn parse(line: &str, max_len: usize) -> Result<Request<'_>, String> {
-        Self::parse_bytes(line.as_bytes(), max_len).map(Request::into_text)
-    }
-
-    fn parse_bytes(line: &[u8], max_len: usize) -> Result<Request<'_, [u8]>, String> {
+    fn parse(line: &[u8], max_len: usize) -> Result<Request<'_>, String> {
         if line == b"session" {
             return Ok(Request::Command(line.into()));
         }
@@ -171,20 +166,16 @@ impl<S: StateMachine> StateMachine for Sessions<S> {
         }
         let before = &line[..line.len() - inner.len()];
         let before = if before.is_empty() { b"=" } else { before };
-        match S::parse_bytes(inner, max_len.saturating_sub(before.len()))? {
+        match S::parse(inner, max_len.saturating_sub(before.len()))? {
             Request::Command(command) => Ok(Request::Command([before, &command].concat().into())),
             // Queries have no effect, so they may be repeated.
             read @ Request::Read(..) => Ok(read),
         }
     }
 
-    fn apply(&mut self, origin: Origin, command: &str) -> Reply {
-        self.apply_bytes(origin, command.as_bytes())
-    }
-
-    fn apply_bytes(&mut self, origin: Origin, command: &[u8]) -> Reply {
+    fn apply(&mut self, origin: Origin, command: &[u8]) -> Reply {
         if let Some(command) = command.strip_prefix(b"=") {
-            self.service.apply_bytes(origin, command)
+            self.service.apply(origin, command)
         } else if let Some(command) = command.strip_prefix(b"@") {
             self.apply_once(origin, command)
         } else {
@@ -214,17 +205,6 @@ impl<S: StateMachine> StateMachine for Sessions<S> {
 
     fn set_rules_version(&mut self, version: u32) {
         self.service.set_rules_version(version);
-    }
-
-    fn required_rules_version(command: &[u8]) -> u32 {
-        S::required_rules_version(for_service(command))
-    }
-
-    fn wanted_rules_version(&self, command: &[u8]) -> u32 {
-        if command == b"session" && self.sessions.count() >= CAPACITY_V0.sessions {
-            return S::LATEST_RULES.min(1);
-        }
-        self.service.wanted_rules_version(for_service(command))
     }
 
     fn query_as_command(&self, query: &str) -> Option<Vec<u8>> {
@@ -272,10 +252,6 @@ impl<S: StateMachine> StateMachine for Sessions<S> {
         self.service.restore_past_index(index);
     }
 
-    fn needs_upgrade(&self, command: &[u8]) -> bool {
-        self.service.needs_upgrade(for_service(command))
-    }
-
     fn timers(&self) -> impl DoubleEndedIterator<Item = (u64, Duration)> {
         self.service.timers()
     }
@@ -290,10 +266,6 @@ impl<S: StateMachine> StateMachine for Sessions<S> {
 
     fn shared(&self, from: u64, to: u64) -> &[u8] {
         self.service.shared(from, to)
-    }
-
-    fn snapshot(&self, text: &mut String) {
-        write_text(self, text);
     }
 
     fn write_snapshot(&self, from: &mut Vec<u8>, end: usize, out: &mut Vec<u8>) -> bool {
@@ -311,11 +283,7 @@ impl<S: StateMachine> StateMachine for Sessions<S> {
         self.service.write_snapshot(from, end, out)
     }
 
-    fn restore(snapshot: &str) -> Option<Self> {
-        Self::restore_bytes(snapshot.as_bytes())
-    }
-
-    fn restore_bytes(mut snapshot: &[u8]) -> Option<Self> {
+    fn restore(mut snapshot: &[u8]) -> Option<Self> {
         let rest = &mut snapshot;
         let mut sessions = SessionTable::default();
         for _ in 0..number(rest)? {
@@ -335,7 +303,7 @@ impl<S: StateMachine> StateMachine for Sessions<S> {
         Some(Self {
             sessions,
             first_id: 0,
-            service: S::restore_bytes(rest)?,
+            service: S::restore(rest)?,
         })
     }
 

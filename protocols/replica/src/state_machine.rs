@@ -9,7 +9,7 @@ use crate::budget::WriteSize;
 use crate::escape::to_text;
 use crate::usage::Usage;
 use crate::watches::ChangeLog;
-use alloc::borrow::{Cow, ToOwned};
+use alloc::borrow::Cow;
 use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_consensus::InitialQuorum;
@@ -24,31 +24,32 @@ pub const OLD_RULES: &str = "not every server supports this command yet";
 /// A deterministic service: every server applies the same commands in the same order, each once,
 /// and so has the same state.
 ///
-/// Commands, queries and snapshots are text without newlines, unless the service implements the
-/// methods for bytes. This service adds numbers:
+/// Commands and snapshots are bytes, and queries are text. This service adds numbers:
 /// ```
 /// use chatroom_replica::{Answer, Origin, Request, Consistency, Reply, StateMachine};
 ///
 /// #[derive(Clone, Debug, Default, Hash)]
 /// struct Sum(u64);
 ///
+/// fn number(digits: &[u8]) -> Option<u64> {
+///     str::from_utf8(digits).ok()?.parse().ok()
+/// }
+///
 /// impl StateMachine for Sum {
 ///     const WORD: &'static str = "sum";
 ///
-///     fn parse(line: &str, _max_len: usize) -> Result<Request<'_>, String> {
-///         match line.split_once(' ') {
-///             Some(("plus", number)) if number.parse::<u64>().is_ok() => {
-///                 Ok(Request::Command(number.into()))
-///             }
-///             None if line == "get" => {
+///     fn parse(line: &[u8], _max_len: usize) -> Result<Request<'_>, String> {
+///         match line.strip_prefix(b"plus ") {
+///             Some(digits) if number(digits).is_some() => Ok(Request::Command(digits.into())),
+///             None if line == b"get" => {
 ///                 Ok(Request::Read(Consistency::Linearizable, String::new()))
 ///             }
-///             _ => Err(format!("unknown command {line:?}: expected plus NUMBER or get")),
+///             _ => Err("expected plus NUMBER or get".into()),
 ///         }
 ///     }
 ///
-///     fn apply(&mut self, _origin: Origin, command: &str) -> Reply {
-///         self.0 = self.0.wrapping_add(command.parse().unwrap_or(0));
+///     fn apply(&mut self, _origin: Origin, command: &[u8]) -> Reply {
+///         self.0 = self.0.wrapping_add(number(command).unwrap_or(0));
 ///         Reply::Client("ok".into())
 ///     }
 ///
@@ -56,21 +57,22 @@ pub const OLD_RULES: &str = "not every server supports this command yet";
 ///         Answer::text(format!("sum {}", self.0))
 ///     }
 ///
-///     fn snapshot(&self, text: &mut String) {
-///         text.push_str(&self.0.to_string());
+///     fn write_snapshot(&self, _from: &mut Vec<u8>, _end: usize, out: &mut Vec<u8>) -> bool {
+///         out.extend(self.0.to_string().bytes());
+///         true
 ///     }
 ///
-///     fn restore(snapshot: &str) -> Option<Self> {
-///         Some(Self(snapshot.parse().ok()?))
+///     fn restore(snapshot: &[u8]) -> Option<Self> {
+///         number(snapshot).map(Self)
 ///     }
 /// }
 ///
 /// let mut sum = Sum::default();
 /// let origin = Origin { index: 0, server: 2 };
-/// assert_eq!(sum.apply(origin, "5"), Reply::Client("ok".into()));
-/// let mut text = String::new();
-/// sum.snapshot(&mut text);
-/// assert_eq!(Sum::restore(&text).map(|sum| sum.0), Some(5));
+/// assert_eq!(sum.apply(origin, b"5"), Reply::Client("ok".into()));
+/// let mut snapshot = Vec::new();
+/// sum.write_snapshot(&mut Vec::new(), usize::MAX, &mut snapshot);
+/// assert_eq!(Sum::restore(&snapshot).map(|sum| sum.0), Some(5));
 /// ```
 pub trait StateMachine: Clone + fmt::Debug + Default + Hash {
     /// The first word of every message between servers. It distinguishes the messages of different
@@ -95,10 +97,8 @@ pub trait StateMachine: Clone + fmt::Debug + Default + Hash {
     const CRASH_POINTS: bool = false;
 
     /// Whether clients may send frames: see [`Protocol::FRAMES`](chatroom_core::Protocol::FRAMES).
-    /// A frame contains a line in which any word may be written `LENGTH-BYTES`;
-    /// [`parse`](Self::parse) receives that word with `%XX` for every byte that is not allowed in
-    /// one, and [`parse_bytes`](Self::parse_bytes) the bytes. If this is set, answers must not have
-    /// [shared](Self::shared) bytes.
+    /// A frame contains a line in which any word may be written `LENGTH-BYTES`. If this is set,
+    /// answers must not have [shared](Self::shared) bytes.
     const FRAMES: bool = false;
 
     /// The reason in the reply `error REASON` to a command for which there is no room. By default
@@ -115,84 +115,57 @@ pub trait StateMachine: Clone + fmt::Debug + Default + Hash {
 
     /// Whether the server offers `subscribe`, for which it repeats the store's `watch`. That needs a
     /// [`change_log`](Self::change_log).
-    #[doc(hidden)]
     const SUBSCRIPTIONS: bool = false;
-
-    /// Whether the service implements [`past_index`](Self::past_index). Servers then send that
-    /// index along with each snapshot.
-    const INDEXES_PAST: bool = false;
 
     /// Whether the service hands out ids that clients keep, and so needs a [first
     /// id](Self::set_first_id).
     const ISSUES_IDS: bool = false;
 
     /// The highest [version of its rules](Self::rules_version) that the service knows.
-    #[doc(hidden)]
     const LATEST_RULES: u32 = 0;
 
     /// Returns the version of the rules by which commands are applied. Snapshots store it.
-    #[doc(hidden)]
     fn rules_version(&self) -> u32 {
         0
     }
 
     /// Raises the version of the rules. All servers do so at the same position of the log.
-    #[doc(hidden)]
     fn set_rules_version(&mut self, version: u32) {
         let _ = version;
     }
 
-    /// Returns the version of the rules below which a command fails without an effect.
-    #[doc(hidden)]
-    #[must_use]
-    fn required_rules_version(command: &[u8]) -> u32 {
-        let _ = command;
-        0
-    }
-
-    /// Returns the version of the rules to switch to before a command, if all servers support it.
-    #[doc(hidden)]
-    fn wanted_rules_version(&self, command: &[u8]) -> u32 {
-        Self::required_rules_version(command)
-    }
-
-    /// Returns a command to send in place of a query that the current rules cannot answer.
-    #[doc(hidden)]
+    /// Returns a command to send in place of a query that the current rules cannot answer. The leader
+    /// raises the rules when it proposes that command.
     fn query_as_command(&self, query: &str) -> Option<Vec<u8>> {
         let _ = query;
         None
     }
 
     /// Returns how full the service is, if it has a quota.
-    #[doc(hidden)]
     fn usage(&self) -> Option<Usage> {
         None
     }
 
     /// Returns what a command would do to the size that counts against the quota. Servers that are
     /// low on disk space refuse growth.
-    #[doc(hidden)]
     fn write_size(&self, command: &[u8]) -> WriteSize {
         let _ = command;
         WriteSize::default()
     }
 
     /// Returns whether a query never waits, and its reply has at most the value of one command.
-    #[doc(hidden)]
     fn is_lookup(&self, query: &str) -> bool {
         let _ = query;
         false
     }
 
     /// Returns how many bytes of past changes the service keeps for watches. Snapshots include them.
-    #[doc(hidden)]
     fn history_size(&self) -> usize {
         0
     }
 
     /// Forgets the oldest of those changes, until at most `size` bytes are left. Each server decides
     /// that for itself, so no command may depend on them.
-    #[doc(hidden)]
     fn shorten_history(&mut self, size: usize) {
         let _ = size;
     }
@@ -231,38 +204,20 @@ pub trait StateMachine: Clone + fmt::Debug + Default + Hash {
         line.as_bytes().into()
     }
 
-    /// Parses a client's line. The resulting command may have at most `max_len` bytes. The server's
-    /// own commands, such as `add`, `remove`, `replace`, `alive` and `crash`, never reach this
-    /// method.
+    /// Parses a client's line or frame. The resulting command may have at most `max_len` bytes. The
+    /// server's own commands, such as `add`, `remove`, `replace`, `alive` and `crash`, never reach
+    /// this method.
+    ///
+    /// Each word of a frame arrives in one of two forms: as text with `%XX` escapes, or as a
+    /// newline, the length in decimal, a space, and the raw bytes.
     ///
     /// # Errors
     /// What is wrong with the line and what was expected: one line.
-    fn parse(line: &str, max_len: usize) -> Result<Request<'_>, String>;
-
-    /// Parses a client's line or frame into a binary command. Each word of a frame arrives in one
-    /// of two forms: as text with `%XX` escapes, or as a newline, the length in decimal, a space,
-    /// and the raw bytes.
-    ///
-    /// # Errors
-    /// As [`parse`](Self::parse), which this calls by default.
-    fn parse_bytes(line: &[u8], max_len: usize) -> Result<Request<'_, [u8]>, String> {
-        Ok(match to_text(line) {
-            Cow::Borrowed(line) => Self::parse(line, max_len)?.into(),
-            Cow::Owned(line) => Request::from(Self::parse(&line, max_len)?).into_owned(),
-        })
-    }
+    fn parse(line: &[u8], max_len: usize) -> Result<Request<'_>, String>;
 
     /// Applies a command. A command that [`parse`](Self::parse) would not return must have no
     /// effect.
-    fn apply(&mut self, origin: Origin, command: &str) -> Reply;
-
-    /// Applies a command of any bytes. By default, one that is not text has no effect.
-    fn apply_bytes(&mut self, origin: Origin, command: &[u8]) -> Reply {
-        match core::str::from_utf8(command) {
-            Ok(command) => self.apply(origin, command),
-            Err(_) => Reply::None,
-        }
-    }
+    fn apply(&mut self, origin: Origin, command: &[u8]) -> Reply;
 
     /// Answers a query.
     fn read(&self, query: &str) -> Answer;
@@ -287,7 +242,6 @@ pub trait StateMachine: Clone + fmt::Debug + Default + Hash {
 
     /// Returns the recent changes, if the service has the store's `watch`. The server then wakes a
     /// watch by its prefix instead of polling it.
-    #[doc(hidden)]
     fn change_log(&self) -> Option<&dyn ChangeLog> {
         None
     }
@@ -301,7 +255,7 @@ pub trait StateMachine: Clone + fmt::Debug + Default + Hash {
     }
 
     /// Returns the history index: any data that [`past`](Self::past) needs and a
-    /// [snapshot](Self::snapshot) lacks, as at most 1 MiB of text without newlines.
+    /// [snapshot](Self::write_snapshot) lacks, as at most 1 MiB of text without newlines.
     ///
     /// The index is stored beside each snapshot and is not compared between servers, so it must not
     /// affect commands. Different indexes for the same state must differ in length, which is how a
@@ -314,14 +268,6 @@ pub trait StateMachine: Clone + fmt::Debug + Default + Hash {
     /// that is empty or invalid must have no effect.
     fn restore_past_index(&mut self, index: &str) {
         let _ = index;
-    }
-
-    /// Returns whether `command` would be the first in the log that earlier releases cannot apply.
-    /// The server rejects such a command until all members and connected servers are known to be
-    /// upgraded. It asks only about commands that contain a newline.
-    fn needs_upgrade(&self, command: &[u8]) -> bool {
-        let _ = command;
-        false
     }
 
     /// Returns the running timers as pairs of id and duration, in ascending order of id. A new
@@ -361,43 +307,26 @@ pub trait StateMachine: Clone + fmt::Debug + Default + Hash {
         0
     }
 
-    /// Appends the whole state to `text`. The service must limit its size, for example to 48 MiB: a
-    /// server panics if a snapshot exceeds [`RECORD_MAX`](chatroom_machine::RECORD_MAX).
-    fn snapshot(&self, text: &mut String);
-
     /// Appends the next chunk of a snapshot to `out`, until `out` has `end` bytes or slightly more.
     /// `from` is a cursor for the implementation's own use, and is empty on the first call. Returns
     /// whether the snapshot is complete.
     ///
-    /// By default, the whole [snapshot](Self::snapshot) is one chunk. If there are several, the
-    /// server writes them from a clone while it applies commands to the original, so cloning must
-    /// be cheap.
-    fn write_snapshot(&self, from: &mut Vec<u8>, end: usize, out: &mut Vec<u8>) -> bool {
-        let _ = (from, end);
-        // `out` holds only headers so far, which are valid UTF-8.
-        let mut text = String::from_utf8(core::mem::take(out)).unwrap_or_default();
-        self.snapshot(&mut text);
-        *out = text.into_bytes();
-        true
-    }
-
-    /// Restores the output of [`snapshot`](Self::snapshot), or returns `None` if the text is
-    /// invalid.
-    fn restore(snapshot: &str) -> Option<Self>;
+    /// A small state may be one chunk. If there are several, the server writes them from a clone
+    /// while it applies commands to the original, so cloning must be cheap. The service must limit
+    /// the total size, for example to 48 MiB: a server panics if a snapshot exceeds
+    /// [`RECORD_MAX`](chatroom_machine::RECORD_MAX).
+    fn write_snapshot(&self, from: &mut Vec<u8>, end: usize, out: &mut Vec<u8>) -> bool;
 
     /// Restores the concatenated chunks of [`write_snapshot`](Self::write_snapshot), or their
     /// escaped text form. Returns `None` if the snapshot is invalid.
-    #[must_use]
-    fn restore_bytes(snapshot: &[u8]) -> Option<Self> {
-        Self::restore(core::str::from_utf8(snapshot).ok()?)
-    }
+    fn restore(snapshot: &[u8]) -> Option<Self>;
 
     /// Restores a snapshot incrementally: reads about `size` bytes from the offset `at`, which is 0
     /// on the first call. Returns the offset for the next call, which equals `snapshot.len()` when
     /// done, or `None` if the snapshot is invalid.
     fn restore_part(&mut self, snapshot: &[u8], at: usize, size: usize) -> Option<usize> {
         let _ = (at, size);
-        *self = Self::restore_bytes(snapshot)?;
+        *self = Self::restore(snapshot)?;
         Some(snapshot.len())
     }
 
@@ -416,54 +345,22 @@ pub trait StateMachine: Clone + fmt::Debug + Default + Hash {
     }
 }
 
-/// A client's request to a service. `C` is `str` for text commands, and `[u8]` for binary ones.
-#[derive(Debug, PartialEq, Eq, Hash)]
-pub enum Request<'a, C: ToOwned<Owned: fmt::Debug> + ?Sized = str> {
+/// A client's request to a service.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Request<'a> {
     /// A command to apply, by way of the log.
-    Command(Cow<'a, C>),
+    Command(Cow<'a, [u8]>),
     /// A query to answer from the state, outside of the log.
     Read(Consistency, String),
 }
 
-impl<C: ToOwned<Owned: fmt::Debug> + ?Sized> Clone for Request<'_, C> {
-    fn clone(&self) -> Self {
-        match self {
-            Self::Command(command) => Self::Command(command.clone()),
-            Self::Read(consistency, query) => Self::Read(*consistency, query.clone()),
-        }
-    }
-}
-
-impl<C: ToOwned<Owned: fmt::Debug> + ?Sized + 'static> Request<'_, C> {
+impl Request<'_> {
     /// Copies what is borrowed from the client's line.
-    #[doc(hidden)]
     #[must_use]
-    pub fn into_owned(self) -> Request<'static, C> {
+    pub fn into_owned(self) -> Request<'static> {
         match self {
             Self::Command(command) => Request::Command(Cow::Owned(command.into_owned())),
             Self::Read(consistency, query) => Request::Read(consistency, query),
-        }
-    }
-}
-
-impl Request<'_, [u8]> {
-    /// Converts the command to text.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn into_text(self) -> Request<'static> {
-        match self {
-            Self::Command(command) => Request::Command(to_text(&command).into_owned().into()),
-            Self::Read(consistency, query) => Request::Read(consistency, query),
-        }
-    }
-}
-
-impl<'a> From<Request<'a>> for Request<'a, [u8]> {
-    fn from(request: Request<'a>) -> Self {
-        match request {
-            Request::Command(Cow::Borrowed(text)) => Self::Command(text.as_bytes().into()),
-            Request::Command(Cow::Owned(text)) => Self::Command(text.into_bytes().into()),
-            Request::Read(consistency, query) => Self::Read(consistency, query),
         }
     }
 }
@@ -537,16 +434,9 @@ pub fn write_all(machine: &impl StateMachine, out: &mut Vec<u8>) {
     while !machine.write_snapshot(&mut from, usize::MAX, out) {}
 }
 
-/// Appends a snapshot as text, for a service that writes bytes.
-pub fn write_text(machine: &impl StateMachine, text: &mut String) {
+/// Returns a snapshot as escaped text.
+pub fn snapshot_of(machine: &impl StateMachine) -> String {
     let mut bytes = Vec::new();
     write_all(machine, &mut bytes);
-    text.push_str(&to_text(&bytes));
-}
-
-/// Returns a snapshot as text.
-pub fn snapshot_of(machine: &impl StateMachine) -> String {
-    let mut text = String::new();
-    machine.snapshot(&mut text);
-    text
+    to_text(&bytes).into_owned()
 }

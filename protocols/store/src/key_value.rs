@@ -29,14 +29,12 @@ use chatroom_replica::budget::WriteSize;
 use chatroom_replica::escape::{
     HYPHEN, last_word, next_word, push_word, split_word, to_text, unescape,
 };
-use chatroom_replica::state_machine::{
-    Answer, Consistency, Origin, Reply, Request, StateMachine, write_text,
-};
+use chatroom_replica::state_machine::{Answer, Consistency, Origin, Reply, Request, StateMachine};
 use chatroom_replica::usage::Usage;
 use chatroom_replica::watches::{ChangeLog, MAX_WAIT_MILLIS, Watch};
 use history::History;
 pub use host::Host;
-use leases::{Leases, MAX_LEASES};
+use leases::Leases;
 pub use merged_scan::{Scan, ScanPage};
 use query::{Query, ReplyBuffer};
 use refusal::Refusal;
@@ -75,14 +73,13 @@ pub struct KeyValue {
     /// The [size](Rules::pair_size) of all pairs, in bytes.
     size: usize,
     /// Whether a transaction, lease, revision or restore command was ever applied, or the store has
-    /// switched to `Rules::V1`. Until then, the state consists only of pairs, and earlier releases
-    /// can read its snapshots.
+    /// switched to `Rules::V1`. Until then, the state and its snapshots consist only of pairs.
     is_upgraded: bool,
     history: History,
     leases: Leases,
     /// The id of the restore from backup that is in progress, if any.
     restoration: Option<u64>,
-    /// The number from which lease ids and revisions count; 0 if an earlier release began the log.
+    /// The number from which lease ids and revisions count; 0 if the log began without one.
     /// See [`StateMachine::set_first_id`].
     first_id: u64,
 }
@@ -271,11 +268,7 @@ impl StateMachine for KeyValue {
         frame.into()
     }
 
-    fn parse(line: &str, max_len: usize) -> Result<Request<'_>, String> {
-        Self::parse_bytes(line.as_bytes(), max_len).map(Request::into_text)
-    }
-
-    fn parse_bytes(line: &[u8], max_len: usize) -> Result<Request<'_, [u8]>, String> {
+    fn parse(line: &[u8], max_len: usize) -> Result<Request<'_>, String> {
         let change = Change::parse(line);
         let mut command = match &change {
             // Replace the client's %XX escapes with raw bytes for the log.
@@ -317,11 +310,7 @@ impl StateMachine for KeyValue {
         Ok(Request::Read(Consistency::Linearizable, query))
     }
 
-    fn apply(&mut self, origin: Origin, command: &str) -> Reply {
-        self.apply_bytes(origin, command.as_bytes())
-    }
-
-    fn apply_bytes(&mut self, origin: Origin, command: &[u8]) -> Reply {
+    fn apply(&mut self, origin: Origin, command: &[u8]) -> Reply {
         let reply = self.apply_command(&Host::of_state_machine(origin.index), command);
         reply.map_or(Reply::None, Reply::Client)
     }
@@ -334,22 +323,6 @@ impl StateMachine for KeyValue {
         if version >= 1 {
             self.adopt_v1();
         }
-    }
-
-    fn required_rules_version(command: &[u8]) -> u32 {
-        let words = update::decode(command);
-        words
-            .is_some_and(|words| Update::parse(&words).is_ok_and(|update| update.needs_v1()))
-            .into()
-    }
-
-    /// Asks for the new rules if the command requires them, and also once the store is within 10 %
-    /// of the old rules' limit on bytes or on leases.
-    fn wanted_rules_version(&self, command: &[u8]) -> u32 {
-        let is_near = |used: usize, limit: usize| used > limit / 10 * 9;
-        let is_tight = is_near(self.used() + "%XX".len() * command.len(), MAX_SIZE)
-            || is_near(self.leases.all.len(), MAX_LEASES);
-        Self::required_rules_version(command).max(is_tight.into())
     }
 
     fn query_as_command(&self, query: &str) -> Option<Vec<u8>> {
@@ -402,10 +375,6 @@ impl StateMachine for KeyValue {
         Some(self)
     }
 
-    fn needs_upgrade(&self, command: &[u8]) -> bool {
-        !self.is_upgraded && command.starts_with(update::MARK)
-    }
-
     fn timers(&self) -> impl DoubleEndedIterator<Item = (u64, Duration)> {
         let running = self.restoration.is_none().then(|| self.leases.by_timer());
         running
@@ -426,19 +395,11 @@ impl StateMachine for KeyValue {
         self.read_into(query)
     }
 
-    fn snapshot(&self, text: &mut String) {
-        write_text(self, text);
-    }
-
     fn write_snapshot(&self, from: &mut Vec<u8>, end: usize, out: &mut Vec<u8>) -> bool {
         self.write_chunk(from, end, out)
     }
 
-    fn restore(snapshot: &str) -> Option<Self> {
-        Self::read_snapshot(snapshot.as_bytes())
-    }
-
-    fn restore_bytes(snapshot: &[u8]) -> Option<Self> {
+    fn restore(snapshot: &[u8]) -> Option<Self> {
         Self::read_snapshot(snapshot)
     }
 
@@ -466,7 +427,7 @@ mod tests {
     };
 
     fn execute(store: &mut KeyValue, line: &str) -> String {
-        match KeyValue::parse(line, 100) {
+        match KeyValue::parse(line.as_bytes(), 100) {
             Ok(Request::Command(command)) => match store.apply(ORIGIN, &command) {
                 Reply::Client(line) => line.into_owned(),
                 Reply::None | Reply::AllClients(_) | Reply::Delivered => panic!("{line}"),
@@ -506,35 +467,35 @@ mod tests {
             assert_eq!(execute(&mut store, line), reply, "{line}");
         }
         let snapshot = snapshot_of(&store);
-        let restored = KeyValue::restore(&snapshot).expect("it is one");
+        let restored = KeyValue::restore(snapshot.as_bytes()).expect("it is one");
         assert_eq!(snapshot_of(&restored), snapshot);
         assert_eq!(restored.size(), store.size());
-        assert!(KeyValue::restore(&snapshot[..snapshot.len() - 1]).is_none());
+        assert!(KeyValue::restore(&snapshot.as_bytes()[..snapshot.len() - 1]).is_none());
     }
 
     #[test]
     fn snapshot_is_written_in_parts_while_the_store_changes() {
         let mut store = KeyValue::default();
         for i in 0..300 {
-            store.apply(ORIGIN, &format!("put k{i} {i}"));
+            store.apply(ORIGIN, format!("put k{i} {i}").as_bytes());
         }
-        store.apply(ORIGIN, "put k7 %00%ff and more than a few letters");
+        store.apply(ORIGIN, b"put k7 %00%ff and more than a few letters");
         let whole = snapshot_of(&store);
         let before = store.clone();
         let mut from = Vec::new();
         let mut parts = Vec::new();
         let mut count = 1;
         while !before.write_snapshot(&mut from, parts.len() + 100, &mut parts) {
-            store.apply(ORIGIN, &format!("put k{count} changed"));
-            store.apply(ORIGIN, &format!("delete k{}", 2 * count));
+            store.apply(ORIGIN, format!("put k{count} changed").as_bytes());
+            store.apply(ORIGIN, format!("delete k{}", 2 * count).as_bytes());
             count += 1;
         }
         assert!(count > 20, "{count}");
-        let restored = KeyValue::restore_bytes(&parts).expect("it is one");
+        let restored = KeyValue::restore(&parts).expect("it is one");
         assert_eq!(snapshot_of(&restored), whole);
         assert_eq!(restored.size(), before.size());
         assert_eq!(
-            KeyValue::restore(&whole).map(|store| store.size),
+            KeyValue::restore(whole.as_bytes()).map(|store| store.size),
             Some(before.size)
         );
     }
@@ -552,7 +513,7 @@ mod tests {
                 b"delete \n20 \0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0",
             ),
         ] {
-            let parsed = KeyValue::parse_bytes(line.as_bytes(), 40).expect("it is valid");
+            let parsed = KeyValue::parse(line.as_bytes(), 40).expect("it is valid");
             assert_eq!(parsed, Request::Command(command.into()), "{line}");
         }
     }
@@ -560,7 +521,7 @@ mod tests {
     #[test]
     fn command_fits_if_its_line_does() {
         let line = format!("put a %00{}", "x".repeat(20));
-        let parse = |most| KeyValue::parse_bytes(line.as_bytes(), most);
+        let parse = |most| KeyValue::parse(line.as_bytes(), most);
         assert!(parse(line.len() - 1).is_err());
         assert_eq!(
             parse(line.len()),
@@ -571,9 +532,11 @@ mod tests {
     }
 
     #[test]
-    fn hyphen_stays_a_value_for_earlier_releases() {
-        let parsed = KeyValue::parse("cas a %2d %00", 40);
-        assert_eq!(parsed, Ok(Request::Command("cas a %2d %00".into())));
+    fn hyphen_stays_a_value_in_escaped_text() {
+        let Ok(Request::Command(command)) = KeyValue::parse(b"cas a %2d %00", 40) else {
+            panic!("it is a command");
+        };
+        assert_eq!(to_text(&command), "cas a %2d %00");
     }
 
     /// Reads all pairs page by page, as clients do, and counts the work instead of the time.
@@ -582,7 +545,7 @@ mod tests {
         let mut store = KeyValue::default();
         let count = 300_000;
         for i in 0..count {
-            store.apply(ORIGIN, &format!("put k{i:07} v"));
+            store.apply(ORIGIN, format!("put k{i:07} v").as_bytes());
         }
         let mut after = String::new();
         let mut seen = 0;
@@ -638,10 +601,10 @@ mod tests {
             "get %",
         ] {
             assert!(
-                KeyValue::parse(line, 100).is_err_and(|e| e.contains(EXPECTED)),
+                KeyValue::parse(line.as_bytes(), 100).is_err_and(|e| e.contains(EXPECTED)),
                 "{line:?}"
             );
         }
-        assert!(KeyValue::parse("put a 123456789", 10).is_err());
+        assert!(KeyValue::parse(b"put a 123456789", 10).is_err());
     }
 }

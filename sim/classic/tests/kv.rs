@@ -8,6 +8,7 @@ use chatroom_classic_worlds::kv::{
 use chatroom_classic_worlds::paxos::{Servers, Service};
 use chatroom_machine::Duration;
 use chatroom_paxos::{Answer, ErrorCode, Origin, Reply, Request, StateMachine};
+use chatroom_replica::escape::to_text;
 use chatroom_sim::generate::{Draft, Profile};
 use chatroom_sim::linearizability::UNDECIDED;
 use chatroom_sim::plan::Plan;
@@ -90,30 +91,33 @@ impl<const FLAW: u8> StateMachine for Flawed<FLAW> {
         Store::error_code(reason)
     }
 
-    fn parse(line: &str, max_len: usize) -> Result<Request<'_>, String> {
-        let altered = match line.split_once(" put ") {
+    fn parse(line: &[u8], max_len: usize) -> Result<Request<'_>, String> {
+        let text = to_text(line);
+        let altered = match text.split_once(" put ") {
             Some((head, write)) if FLAW == UNFENCED && head.starts_with("commit rev ") => {
                 format!("commit put {write}")
             }
-            _ if FLAW == SHORT_LIVED => line.replace("ttl 400 ", "ttl 100 "),
+            _ if FLAW == SHORT_LIVED => text.replace("ttl 400 ", "ttl 100 "),
             _ => return Store::parse(line, max_len),
         };
-        Store::parse(&altered, max_len).map(Request::into_owned)
+        Store::parse(altered.as_bytes(), max_len).map(Request::into_owned)
     }
 
-    fn apply(&mut self, origin: Origin, command: &str) -> Reply {
+    fn apply(&mut self, origin: Origin, bytes: &[u8]) -> Reply {
+        let command = to_text(bytes);
         if FLAW == REUSING_AFTER_RESTORE && command.contains(" end ") {
             self.0.set_first_id(0);
         }
         let is_refused = || {
-            let reply = self.0.clone().apply(origin, command);
+            let reply = self.0.clone().apply(origin, bytes);
             matches!(reply, Reply::Client(line) if line.starts_with("error"))
         };
         match command.strip_prefix('@').map(|rest| rest.splitn(3, ' ')) {
-            Some(mut words) if FLAW == FORGETFUL && !is_refused() => self
-                .0
-                .apply(origin, &format!("={}", words.nth(2).unwrap_or(""))),
-            _ => match self.0.apply(origin, command) {
+            Some(mut words) if FLAW == FORGETFUL && !is_refused() => self.0.apply(
+                origin,
+                format!("={}", words.nth(2).unwrap_or("")).as_bytes(),
+            ),
+            _ => match self.0.apply(origin, bytes) {
                 _ if FLAW == MUTE && command == "session" => Reply::None,
                 Reply::Client(line) if FLAW == ECHOING && command == "session" => {
                     Reply::Client(format!("{line}\n{line}").into())
@@ -154,22 +158,15 @@ impl<const FLAW: u8> StateMachine for Flawed<FLAW> {
         Store::timer_command(timer)
     }
 
-    fn apply_bytes(&mut self, origin: Origin, command: &[u8]) -> Reply {
-        match str::from_utf8(command) {
-            Ok(command) => self.apply(origin, command),
-            Err(_) => self.0.apply_bytes(origin, command),
-        }
-    }
-
     fn shared(&self, from: u64, to: u64) -> &[u8] {
         self.0.shared(from, to)
     }
 
-    fn snapshot(&self, text: &mut String) {
-        self.0.snapshot(text);
+    fn write_snapshot(&self, from: &mut Vec<u8>, end: usize, out: &mut Vec<u8>) -> bool {
+        self.0.write_snapshot(from, end, out)
     }
 
-    fn restore(snapshot: &str) -> Option<Self> {
+    fn restore(snapshot: &[u8]) -> Option<Self> {
         Store::restore(snapshot).map(Self)
     }
 }

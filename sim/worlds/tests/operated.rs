@@ -26,9 +26,10 @@ fn recovered<P: Protocol>(mut server: Node<P>, records: &[&str]) -> Node<P> {
     server
 }
 
-/// Returns whether a server keeps its link with a peer of this version that sends an unknown
-/// message.
-fn keeps_link<P: Protocol>(version: u32) -> bool {
+/// Returns whether a server keeps its link with a peer that is so many versions ahead, and sends an
+/// unknown message.
+fn keeps_link<P: Protocol>(ahead: u32) -> bool {
+    let version = P::VERSION + ahead;
     let mut server = started::<P>(3, &[]);
     let now = Instant::ZERO;
     let word = P::WORD;

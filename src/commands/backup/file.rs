@@ -63,18 +63,9 @@ pub(super) fn invalid(path: &Path, why: &str) -> Failure {
 pub(super) fn write(path: &Path, store: &KeyValue) -> Result<(), Failure> {
     let mut snapshot = Vec::new();
     let mut cursor = Vec::new();
-    // What servers of an earlier release have stored stays readable for that release.
-    let version = if store.rules_version() == 0 {
-        let mut text = String::new();
-        store.snapshot(&mut text);
-        snapshot = text.into();
-        1
-    } else {
-        while !store.write_snapshot(&mut cursor, usize::MAX, &mut snapshot) {}
-        2
-    };
+    while !store.write_snapshot(&mut cursor, usize::MAX, &mut snapshot) {}
     let written = Draft::of(path).and_then(|mut draft| {
-        writeln!(draft.file, "{MAGIC}{version} {}", checksum(&snapshot))?;
+        writeln!(draft.file, "{MAGIC}2 {}", checksum(&snapshot))?;
         DiskUsage::default().write(&draft.file, &snapshot)?;
         draft.commit()
     });
@@ -89,7 +80,7 @@ fn parse(bytes: &[u8]) -> Result<KeyValue, &'static str> {
     let mut words = rest.splitn(3, |byte| b" \n".contains(byte));
     match (words.next(), words.next(), words.next()) {
         (Some(b"1" | b"2"), Some(sum), Some(snapshot)) if sum == checksum(snapshot).as_bytes() => {
-            KeyValue::restore_bytes(snapshot).ok_or(DAMAGED)
+            KeyValue::restore(snapshot).ok_or(DAMAGED)
         }
         (Some(b"1" | b"2" | b"3"), ..) | (_, None, _) => Err(DAMAGED),
         _ => Err("is a backup of a later release"),

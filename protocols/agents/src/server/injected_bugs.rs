@@ -493,7 +493,7 @@ impl Protocol for Flawed {
     const VERSION: u32 = Agents::VERSION;
     const BYTES: bool = true;
     const RESIZES: bool = Agents::RESIZES;
-    const MIXES_SIZES_SINCE: Option<u32> = Agents::MIXES_SIZES_SINCE;
+    const MIXES_SIZES: bool = Agents::MIXES_SIZES;
     const FRAMES: bool = true;
     const FLUSHES: bool = true;
     const VOLUMES: &'static [Volume] = Agents::VOLUMES;

@@ -45,7 +45,7 @@ fn decode_key(command: &[u8], word: &[u8]) -> Option<Vec<u8>> {
     // Unlike clients, agents can send a newline, which the store reads as the start of a
     // length-prefixed key.
     if word.contains(&b'\n')
-        && let Ok(Request::Read(_, query)) = KeyValue::parse_bytes(command, usize::MAX)
+        && let Ok(Request::Read(_, query)) = KeyValue::parse(command, usize::MAX)
     {
         return unescape(query.strip_prefix("get ")?.as_bytes());
     }

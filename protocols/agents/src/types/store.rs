@@ -50,10 +50,10 @@ impl<S: StateMachine> Machine<S> {
 
 fn execute<S: StateMachine>(service: &mut S, index: u64, line: &[u8]) -> Result<String, String> {
     core::str::from_utf8(line).map_err(|_| "the command is not UTF-8")?;
-    match S::parse_bytes(line, MAX_COMMAND)? {
+    match S::parse(line, MAX_COMMAND)? {
         Request::Command(command) => {
             let origin = Origin { index, server: 0 };
-            Ok(match service.apply_bytes(origin, &command) {
+            Ok(match service.apply(origin, &command) {
                 Reply::Client(text) => text.into_owned(),
                 Reply::AllClients(text) => text,
                 Reply::None | Reply::Delivered => "ok".into(),
@@ -88,7 +88,7 @@ impl<S: StateMachine + Send + Sync + fmt::Debug + 'static> Agent for Machine<S> 
         let index = turn.index();
         let last = self.0.timers().next_back();
         if turn.port() == Turn::TIMER {
-            self.0.apply_bytes(Origin { index, server: 0 }, message);
+            self.0.apply(Origin { index, server: 0 }, message);
         } else {
             turn.reply(self.execute(index, message));
         }
@@ -104,16 +104,12 @@ impl<S: StateMachine + Send + Sync + fmt::Debug + 'static> Agent for Machine<S> 
     }
 
     fn snapshot_part(&self, from: &mut Vec<u8>, size: usize, out: &mut Vec<u8>) -> bool {
-        // Use a fresh buffer: a state machine may expect it to hold only text, and `out` has binary
-        // data.
-        let mut part = Vec::new();
-        let is_last = self.0.write_snapshot(from, size, &mut part);
-        out.extend(part);
-        is_last
+        self.0
+            .write_snapshot(from, out.len().saturating_add(size), out)
     }
 
     fn restore(snapshot: &[u8]) -> Option<Self> {
-        S::restore_bytes(snapshot).map(Self)
+        S::restore(snapshot).map(Self)
     }
 
     fn restore_part(&mut self, snapshot: &[u8], at: usize, size: usize) -> Option<usize> {
@@ -122,7 +118,10 @@ impl<S: StateMachine + Send + Sync + fmt::Debug + 'static> Agent for Machine<S> 
 
     fn changes(message: &[u8]) -> bool {
         let line = core::str::from_utf8(message).unwrap_or_default();
-        !matches!(S::parse(line, MAX_COMMAND), Ok(Request::Read(..)))
+        !matches!(
+            S::parse(line.as_bytes(), MAX_COMMAND),
+            Ok(Request::Read(..))
+        )
     }
 }
 
@@ -282,7 +281,7 @@ impl Store {
                 index: 0,
                 server: 0,
             },
-            command,
+            command.as_bytes(),
         );
         matches!(reply, Reply::Client(text) if text == "ok")
     }
@@ -317,8 +316,7 @@ impl Agent for Store {
     }
 
     fn snapshot_part(&self, from: &mut Vec<u8>, size: usize, out: &mut Vec<u8>) -> bool {
-        self.key_value()
-            .write_snapshot(from, out.len().saturating_add(size), out)
+        self.0.snapshot_part(from, size, out)
     }
 
     fn restore(snapshot: &[u8]) -> Option<Self> {

@@ -351,15 +351,12 @@ fn texts_that_some_peer_does_not_take_are_refused() {
     // A server that sends no `hello` is not known to have any limit.
     s.peer(3);
     assert_eq!(s.ask(m, &text(1 << 20)), "");
-    // The first release announces none: it takes the default, and what it sends itself.
     let p = s.accept(LINKS);
-    s.bytes(p, b"ping 2\nhello msg 1 4 90 resume\nfrom 0 0\n");
-    assert_eq!(s.ask(m, &text(SAFE_TEXT)), "");
-    assert_eq!(s.ask(m, &text(SAFE_TEXT + 1)), refused(2, SAFE_TEXT));
-    s.bytes(p, format!("msg 2 {}\n", "x".repeat(70_000)).as_bytes());
+    let hello = "ping 2\nhello msg 1 4 90 resume limits=70000.100.900000\nfrom 0 0\n";
+    s.bytes(p, hello.as_bytes());
     assert_eq!(s.ask(m, &text(70_000)), "");
     assert_eq!(s.ask(m, &text(70_001)), refused(2, 70_000));
-    // It comes back with an announced limit.
+    // The limit applies until the peer comes back with another.
     s.disconnect(p, Disconnect::Broken);
     assert_eq!(s.ask(m, &text(70_001)), refused(2, 70_000));
     let p = s.accept(LINKS);

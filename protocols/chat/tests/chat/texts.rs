@@ -176,7 +176,7 @@ fn reasons_and_errors_have_distinct_texts() {
             .iter()
             .filter(|reason| reason.is_fault())
             .count(),
-        14
+        15
     );
     let misuses = [ApiMisuse::Stale, ApiMisuse::WrongState, ApiMisuse::TooMuch];
     let text: BTreeSet<String> = misuses.iter().map(ApiMisuse::to_string).collect();

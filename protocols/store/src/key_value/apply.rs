@@ -30,7 +30,6 @@ fn check_length(host: &Host, value: &[u8]) -> Result<(), String> {
 
 impl KeyValue {
     /// Returns how many bytes the keys, values and leases count against the quota.
-    #[doc(hidden)]
     #[must_use]
     pub const fn used(&self) -> usize {
         self.size + self.leases.size + self.leases.all.len() * self.rules.lease_size()

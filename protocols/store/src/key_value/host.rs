@@ -18,7 +18,6 @@ use chatroom_replica::escape::{next_word, split_word, to_text};
 const MAX_EXPIRIES: usize = 2_048;
 
 /// What the host provides for applying a command. It must be the same on all replicas.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug)]
 pub struct Host {
     /// The position of the command in the log.
@@ -50,7 +49,6 @@ impl Host {
     }
 }
 
-#[doc(hidden)]
 impl KeyValue {
     /// Returns whether a request names a query, whatever its arguments are.
     #[must_use]

@@ -212,7 +212,6 @@ impl ChangeLog for KeyValue {
 
 /// Access for the protocols that replicate the store, which index watches and merge the scans of
 /// shards.
-#[doc(hidden)]
 impl KeyValue {
     /// Returns the revision of the latest change.
     #[must_use]

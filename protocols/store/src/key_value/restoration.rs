@@ -27,7 +27,6 @@ impl KeyValue {
 
     /// Raises all revisions and future lease ids after a restore from a snapshot, so that they
     /// exceed those that clients have seen since it was taken. Watchers must scan again.
-    #[doc(hidden)]
     pub fn advance_ids(&mut self, by: u64) {
         self.adopt_v1();
         let by = by.min(
@@ -89,10 +88,11 @@ impl KeyValue {
 
 /// Methods that prepare a store to run as an agent, whose log has a clock for leases. That clock
 /// starts at 0.
-#[doc(hidden)]
 impl KeyValue {
+    /// The start of the error for a request that arrives during a restore.
     pub const RESTORING: &'static str = Refusal::Restoring.tag();
 
+    /// Returns whether the store has any lease.
     #[must_use]
     pub const fn has_leases(&self) -> bool {
         self.leases.all.len() > 0

@@ -14,7 +14,7 @@ use alloc::vec::Vec;
 use chatroom_replica::escape::next_word;
 use chatroom_replica::numbers::{number, push_number};
 
-/// Earlier releases expect a number here, and so reject the snapshot.
+/// A snapshot under `Rules::V0` begins with a number instead.
 const MAGIC: &[u8] = b"v1 ";
 /// A block ends with the pair that brings it to this many bytes.
 const BLOCK_SIZE: usize = 4 << 10;
@@ -219,7 +219,6 @@ impl KeyValue {
 
     /// Returns whether [`restore_blocks`](Self::restore_blocks) can read the snapshot that begins
     /// with these bytes, of which there must be at least one.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_streamable(start: &[u8]) -> bool {
         start.first() == MAGIC.first()
@@ -228,14 +227,12 @@ impl KeyValue {
     /// Restores the whole blocks at the start of `bytes`, the unconsumed part of a snapshot, into a
     /// store that began as the default. Returns how many bytes it consumed and whether the snapshot
     /// is complete, or `None` if it is invalid.
-    #[doc(hidden)]
     pub fn restore_blocks(&mut self, bytes: &[u8]) -> Option<(usize, bool)> {
         self.read_blocks(bytes, usize::MAX)
     }
 
     /// Frees some thousand pairs of a store that a snapshot has replaced or no longer needs, and
     /// returns whether more are left. The store is then only fit to be dropped.
-    #[doc(hidden)]
     pub fn free_part(&mut self) -> bool {
         self.pairs.free_part() || self.leases.free_part()
     }

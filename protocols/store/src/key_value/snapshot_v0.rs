@@ -1,7 +1,9 @@
-//! The snapshot format under `Rules::V0`, the first version of the store's commands, which earlier
-//! releases also read and write. It starts with the pairs. If the store has used transactions,
-//! leases, revisions or a restore, then its counters, leases, leased keys and recent changes
-//! follow.
+//! The snapshot format under `Rules::V0`, the first version of the store's commands. It starts with
+//! the pairs. If the store has used transactions, leases, revisions or a restore, then its counters,
+//! leases, leased keys and recent changes follow.
+//!
+//! It is written too, because a replica that replays an old log may have to compact it, send its
+//! state or compare it before it reaches the switch to `Rules::V1`.
 
 use super::KeyValue;
 use super::leases::Lease;

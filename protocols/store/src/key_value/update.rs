@@ -11,8 +11,7 @@ use alloc::vec::Vec;
 use chatroom_replica::escape::{last_word, next_word, push_word, split_word, to_text};
 use core::ops::RangeInclusive;
 
-/// The prefix of this module's commands in the log. It is deliberately invalid UTF-8, so that an
-/// earlier release rejects the entry instead of skipping an unknown command and diverging.
+/// The prefix of this module's commands in the log. Stored logs contain it.
 pub(super) const MARK: &[u8] = b"\n1 \xff ";
 /// [`MARK`] in a command that was converted to escaped text.
 const TEXT_MARK: &[u8] = b"%ff ";

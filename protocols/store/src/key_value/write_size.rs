@@ -7,7 +7,6 @@ use chatroom_replica::budget::WriteSize;
 
 impl KeyValue {
     /// Returns the size of a request for [`execute`](Self::execute).
-    #[doc(hidden)]
     #[must_use]
     pub fn size_of_request(&self, request: &[u8]) -> WriteSize {
         self.size_of_change(request).unwrap_or_else(|| {

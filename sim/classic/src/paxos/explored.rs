@@ -72,7 +72,7 @@ impl Model for Explored {
         config.protocol.rules = self.rules;
         // It also determines the identity of the server's disk.
         config.incarnation = u64::from(incarnation) + 1;
-        server(config)
+        server(config).with_injected_bug(Paxos::disable_audit)
     }
 
     fn command(&self, host: u8, incarnation: u8, number: u8) -> Vec<u8> {

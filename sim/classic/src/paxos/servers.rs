@@ -132,7 +132,9 @@ impl<S: Service> World for Servers<S> {
             config.times = Times::wan();
         }
         match Node::new(config) {
-            Ok(server) if self.lacks_witness() && !S::ISSUES_IDS => server.without_witness(),
+            Ok(server) if self.lacks_witness() && !S::ISSUES_IDS => server
+                .without_witness()
+                .with_injected_bug(Paxos::disable_audit),
             Ok(server) => server,
             Err(error) => panic!("the defaults are out of their bounds: {error}"),
         }

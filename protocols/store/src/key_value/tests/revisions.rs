@@ -1,5 +1,6 @@
 //! What version 1 of the rules adds: revisions of keys, `ttl`, and a quota in real bytes.
 
+use super::super::leases::MAX_LEASES;
 use super::updates::{ask, code, dialogue, steps, through_snapshot};
 use super::*;
 use chatroom_replica::state_machine::write_all;
@@ -172,11 +173,11 @@ fn snapshot_streams_and_damage_never_panics() {
         let (consumed, is_done) = copy.restore_blocks(&bytes[at..end]).expect("it is valid");
         at += consumed;
         assert_eq!(is_done, end == bytes.len());
-        assert_eq!(KeyValue::restore_bytes(&bytes[..end]).is_some(), is_done);
+        assert_eq!(KeyValue::restore(&bytes[..end]).is_some(), is_done);
         for flipped in [1, 0x80] {
             let mut damaged = bytes.clone();
             damaged[end - 1] ^= flipped;
-            let _ = KeyValue::restore_bytes(&damaged);
+            let _ = KeyValue::restore(&damaged);
         }
     }
     assert_eq!(snapshot_of(&copy), snapshot_of(&store));

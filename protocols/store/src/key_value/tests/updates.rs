@@ -8,8 +8,8 @@ use proptest::prelude::*;
 
 /// Executes a line as a server does.
 pub(super) fn ask<S: StateMachine>(store: &mut S, line: impl AsRef<[u8]>) -> String {
-    match S::parse_bytes(line.as_ref(), 64 << 10) {
-        Ok(Request::Command(command)) => match store.apply_bytes(ORIGIN, &command) {
+    match S::parse(line.as_ref(), 64 << 10) {
+        Ok(Request::Command(command)) => match store.apply(ORIGIN, &command) {
             Reply::Client(line) => line.into_owned(),
             Reply::None | Reply::AllClients(_) | Reply::Delivered => panic!("{command:?}"),
         },
@@ -42,7 +42,7 @@ pub(super) fn through_snapshot(store: &KeyValue) -> KeyValue {
     let mut from = Vec::new();
     let mut all = Vec::new();
     while !store.write_snapshot(&mut from, all.len() + 8, &mut all) {}
-    KeyValue::restore_bytes(&all).expect("it is one")
+    KeyValue::restore(&all).expect("it is one")
 }
 
 /// Returns the lines of a restoration, after the first.
@@ -117,9 +117,9 @@ fn keys_end_with_their_lease_unless_it_was_renewed() {
          renew 1 => ok",
     );
     assert!(store.timers().eq([(2, Duration::from_millis(500))]));
-    store.apply_bytes(ORIGIN, &KeyValue::timer_command(1));
+    store.apply(ORIGIN, &KeyValue::timer_command(1));
     assert_eq!(ask(store, "get a"), "value 1", "that timer is gone");
-    store.apply_bytes(ORIGIN, &KeyValue::timer_command(2));
+    store.apply(ORIGIN, &KeyValue::timer_command(2));
     dialogue(
         store,
         "scan => pairs 1 of 1 c kept
@@ -194,28 +194,25 @@ fn pages_have_whole_revisions_and_old_ones_go() {
 }
 
 #[test]
-fn earlier_releases_read_the_store_until_it_is_upgraded() {
+fn logged_commands_have_their_mark_and_role() {
     let store = &mut Sessions::<KeyValue>::default();
-    let command = |line: &str| match Sessions::<KeyValue>::parse_bytes(line.as_bytes(), 99) {
+    let command = |line: &str| match Sessions::<KeyValue>::parse(line.as_bytes(), 99) {
         Ok(Request::Command(command)) => command.into_owned(),
         other => panic!("{other:?}"),
     };
     assert_eq!(command("put a %-"), b"=put a ");
     ask(store, "put a 1");
     assert_eq!(snapshot_of(store), "0 1 a 1 ");
-    for (line, needs, role) in [
+    for (line, is_marked, role) in [
         ("session", false, Role::Speak),
         ("put a 1", false, Role::Speak),
         ("@1 2 cad a 1", true, Role::Speak),
         ("revision", true, Role::Read),
     ] {
         let command = command(line);
-        assert_eq!(store.needs_upgrade(&command), needs, "{line}");
-        assert_eq!(str::from_utf8(&command).is_err(), needs, "{line}");
+        assert_eq!(str::from_utf8(&command).is_err(), is_marked, "{line}");
         assert_eq!(Sessions::<KeyValue>::needed_role(&command), role, "{line}");
     }
-    ask(store, "revision");
-    assert!(!store.needs_upgrade(&command("cad a 1")));
 }
 
 #[test]
@@ -315,7 +312,7 @@ proptest! {
             prop_assert_eq!(ask(&mut store, "scan"), format!("pairs {0} of {0}{pairs}", seen.len()));
         }
         let text = snapshot_of(&store);
-        let of_text = KeyValue::restore(&text).expect("it is one");
+        let of_text = KeyValue::restore(text.as_bytes()).expect("it is one");
         prop_assert_eq!(&snapshot_of(&copy), &text);
         prop_assert_eq!((of_text.used(), of_text.history.size), (store.used(), store.history.size));
         let mut restored = KeyValue::default();

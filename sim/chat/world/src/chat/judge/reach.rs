@@ -194,6 +194,7 @@ impl Judge {
             | CloseReason::OtherProtocol
             | CloseReason::OtherGrid
             | CloseReason::OtherSize
+            | CloseReason::Outdated
             | CloseReason::NoIdentity => {
                 self.sometimes.hit(cases::MALFORMED_LINE);
                 self.faults.record_loss(who.host, other.host, now);
