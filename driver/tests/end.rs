@@ -1,7 +1,8 @@
 //! After the end of a run, the remaining sockets may still have events. None of these may reach the
 //! machine, whose handles are no longer valid.
 
-use chatroom_chat::{ChatServer, Config, MASTERS};
+use chatroom_chat::{ChatServer, Config};
+use chatroom_core::MASTERS;
 use chatroom_driver::{Addresses, Change, Driver, NoObserver, Outcome, Progress, ReadMode};
 use std::io::Write;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};

@@ -1,6 +1,6 @@
 //! `chatroom cert`: a private authority for a grid, and the certificates that it signs.
 
-use chatroom_chat::MAX_SERVERS;
+use chatroom_core::MAX_SERVERS;
 use chatroom_host::failure::Failure;
 use chatroom_host::input;
 use chatroom_host::output;

@@ -5,7 +5,7 @@ use super::servers::{Servers, ServersOrArguments, connect_by};
 use crate::people::app::now;
 use crate::people::escape::escape_untrusted;
 use crate::people::input::{self, InvalidLine};
-use chatroom_chat::ErrorCode;
+use chatroom_core::ErrorCode;
 use chatroom_host::failure::Failure;
 use chatroom_host::output::{print, print_line};
 use chatroom_rooms::{Message, Name, Room, Text, Time, Verb};

@@ -3,7 +3,7 @@
 use super::clocks::{Clock, align};
 use super::matching::{End, links};
 use super::reading::{Connection, EventKind, Recording, Side, TimedEvent};
-use chatroom_chat::{LINKS, MASTERS};
+use chatroom_core::{LINKS, MASTERS};
 use chatroom_machine::Instant;
 use chatroom_machine::{Disconnect, Event as MachineEvent, Halt, Level, ListenerId, RemoteId};
 use chatroom_sim::names::{Client, Host, Incarnation, Peer};

@@ -1,6 +1,6 @@
 //! Reads the recording of one server: its connections with all their data, and its events in order.
 
-use chatroom_chat::{LINKS, MAX_SERVERS};
+use chatroom_core::{LINKS, MAX_SERVERS};
 use chatroom_machine::Instant;
 use chatroom_machine::{Conn, Dialled, Disconnect, Halt, ListenerId};
 use chatroom_record::{Call, FormatError, Output, Record, Records};

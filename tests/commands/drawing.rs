@@ -2,7 +2,8 @@
 //! drawn.
 
 use crate::server::{SLOW_SUSPICION, Server, Signal, chatroom, folder, host, text};
-use chatroom_chat::{ChatServer, Config, MASTERS};
+use chatroom_chat::{ChatServer, Config};
+use chatroom_core::MASTERS;
 use chatroom_machine::{Incoming, Instant, Machine};
 use chatroom_record::Recorder;
 use std::cell::RefCell;

@@ -2,7 +2,8 @@
 //! replays identically, on every runtime and however the server ended.
 
 use crate::server::{Group, SLOW_SUSPICION, Signal, chatroom, files, folder, wait_for};
-use chatroom_chat::{ChatServer, Config, MASTERS};
+use chatroom_chat::{ChatServer, Config};
+use chatroom_core::MASTERS;
 use chatroom_machine::{Incoming, Instant, Machine};
 use chatroom_record::Recorder;
 use std::fs::{self, File};

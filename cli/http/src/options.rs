@@ -2,7 +2,7 @@
 
 use crate::Application;
 use crate::cors::parse_origin;
-use chatroom_replica::units::parse_duration;
+use chatroom_core::units::parse_duration;
 use chatroom_tls::rustls::pki_types::DnsName;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};

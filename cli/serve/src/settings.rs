@@ -1,6 +1,7 @@
 //! The settings of a chat server, in the header of a recording.
 
-use chatroom_chat::{Config, Limits, Options};
+use chatroom_chat::{Config, Options};
+use chatroom_core::Limits;
 use chatroom_host::failure::Failure;
 use chatroom_host::input::size;
 use chatroom_host::parts::settings;

@@ -2,7 +2,8 @@
 //! servers communicate through it while every call is checked.
 
 use crate::credentials;
-use chatroom_chat::{ChatServer, Config, LINKS};
+use chatroom_chat::{ChatServer, Config};
+use chatroom_core::LINKS;
 use chatroom_driver::{Addresses, NoObserver, Outcome, Stop};
 use chatroom_kit::{TIMEOUT, connect, host, link_port, master_port, until};
 use chatroom_machine::{Checked, Checks, Duration};

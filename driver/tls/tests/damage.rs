@@ -2,7 +2,8 @@
 //! flipped bit at any position. No input may cause a panic.
 
 use crate::credentials;
-use chatroom_chat::{ChatServer, Config, LINKS, MASTERS};
+use chatroom_chat::{ChatServer, Config};
+use chatroom_core::{LINKS, MASTERS};
 use chatroom_machine::{Incoming, Instant, Machine};
 use chatroom_tls::rustls::{ClientConfig, ClientConnection, pki_types::ServerName};
 use chatroom_tls::{Credentials, Holder, Layer, Role, Rules, Secured};

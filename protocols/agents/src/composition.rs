@@ -6,7 +6,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use chatroom_replica::units::{EXPECTED_SIZE, parse_size};
+use chatroom_core::units::{EXPECTED_SIZE, parse_size};
 use core::fmt;
 
 /// The maximum number of agents.

@@ -4,7 +4,8 @@
 //! This example connects two servers; its driver moves the bytes between them:
 //!
 //! ```
-//! use chatroom_chat::{ChatServer, Config, ConfigError, LINKS, MASTERS};
+//! use chatroom_chat::{ChatServer, Config};
+//! use chatroom_core::{ConfigError, LINKS, MASTERS};
 //! use chatroom_machine::{Action, Conn, Dialled, Machine, Incoming, Instant};
 //!
 //! /// Drains a server. Returns the dial that it requests, if any.
@@ -76,12 +77,12 @@
 //!
 //! // Nothing more to do until the next heartbeat.
 //! let next = zero.poll_timeout().expect("it has not ended");
-//! assert_eq!((next.at, next.reason), (now + chatroom_chat::HEARTBEAT, "heartbeat"));
+//! assert_eq!((next.at, next.reason), (now + chatroom_core::HEARTBEAT, "heartbeat"));
 //! # Ok::<(), ConfigError>(())
 //! ```
 //!
 //! [`Config`] holds a server's id, timeouts and limits, and documents what happens at each limit;
-//! [`Options`] holds the chat's own limit. The items of `chatroom-core` are re-exported.
+//! [`Options`] holds the chat's own limit.
 #![no_std]
 #![deny(clippy::float_arithmetic)]
 
@@ -94,7 +95,6 @@ mod event;
 mod history;
 mod log;
 
-pub use chatroom_core::*;
 pub use event::ChatEvent;
 pub use history::HISTORY;
 
@@ -104,6 +104,9 @@ use crate::log::Log;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use chatroom_core::{
+    CloseReason, ConfigError, Context, ErrorCode, Limits, Node, Protocol, Receipt, Run, push_id,
+};
 use chatroom_machine::{Conn, Duration, Instant, Memory, Role};
 
 /// One server of a chat grid.

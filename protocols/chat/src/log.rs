@@ -178,9 +178,10 @@ impl Log {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{ChatServer, Config, LINKS};
+    use crate::{ChatServer, Config};
     use alloc::boxed::Box;
     use alloc::vec;
+    use chatroom_core::LINKS;
     use chatroom_machine::{Incoming, Instant, Machine, Pages};
 
     fn read(log: &Log, from: u64, to: u64) -> Vec<u8> {

@@ -5,11 +5,12 @@
 //! its announcement. A master may also connect seconds after the announcement, so the announcement
 //! is repeated for new clients that stay silent.
 
-use crate::{CommitEvent, Cx, ErrorCode, OUTCOME_UNKNOWN, Options};
+use crate::{CommitEvent, Cx, OUTCOME_UNKNOWN, Options};
 use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use chatroom_core::ErrorCode;
 use chatroom_machine::{Conn, Duration, Instant};
 
 /// How long a new coordinator delays its announcement after its predecessor's death. Also how long

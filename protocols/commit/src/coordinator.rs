@@ -9,11 +9,12 @@ use crate::servers::Servers;
 use crate::step::Step;
 use crate::transaction::{Op, Rank, Txn};
 use crate::words::OP_OVERHEAD;
-use crate::{Commit, CommitEvent, Cx, ErrorCode, REQUESTS_MAX, ROUND_MAX, send_to};
+use crate::{Commit, CommitEvent, Cx, REQUESTS_MAX, ROUND_MAX, send_to};
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use chatroom_core::ErrorCode;
 use chatroom_machine::Conn;
 
 /// The origin of a request.

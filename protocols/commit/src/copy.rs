@@ -7,8 +7,9 @@ use crate::round::Round;
 use crate::rules::Rules;
 use crate::step::Step;
 use crate::transaction::Rank;
-use crate::{CloseReason, Commit, Cx, PLAYLIST_MAX};
+use crate::{Commit, Cx, PLAYLIST_MAX};
 use alloc::string::String;
+use chatroom_core::CloseReason;
 
 /// A playlist that is received entry by entry.
 #[derive(Clone, Debug, Hash)]

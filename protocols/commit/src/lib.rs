@@ -93,7 +93,7 @@
 //! config.protocol.pipeline = 64;
 //! let server = CommitServer::new(config)?;
 //! assert_eq!(server.servers(), 3);
-//! # Ok::<(), chatroom_commit::ConfigError>(())
+//! # Ok::<(), chatroom_core::ConfigError>(())
 //! ```
 //!
 //! # Terms
@@ -135,7 +135,6 @@ mod transaction;
 mod up_sets;
 mod words;
 
-pub use chatroom_core::*;
 pub use command::{Command, CrashPoint};
 pub use event::CommitEvent;
 pub use message::Mode;
@@ -161,6 +160,10 @@ use alloc::format;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use chatroom_core::{
+    CloseReason, ConfigError, Context, Limits, MAX_SERVERS, Node, Protocol, ProtocolGauge, Receipt,
+    Refusal, Warning, lacks_majority,
+};
 use chatroom_machine::{Conn, Duration, Instant, Volume, VolumeId, VolumeKind};
 use core::fmt::{Display, Write};
 

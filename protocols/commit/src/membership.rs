@@ -10,9 +10,10 @@ use crate::rules::{Defect, Rules};
 use crate::servers::Servers;
 use crate::step::Step;
 use crate::transaction::Rank;
-use crate::{CloseReason, Commit, CommitEvent, Cx, ErrorCode, OUTCOME_UNKNOWN, send_to};
+use crate::{Commit, CommitEvent, Cx, OUTCOME_UNKNOWN, send_to};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
+use chatroom_core::{CloseReason, ErrorCode};
 use chatroom_machine::Instant;
 use core::mem::take;
 

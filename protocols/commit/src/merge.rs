@@ -26,11 +26,12 @@ use crate::round::{Report, Round};
 use crate::rules::{Defect, Rules};
 use crate::transaction::{Op, Rank};
 use crate::words::OP_OVERHEAD;
-use crate::{Commit, Cx, PLAYLIST_MAX, ROUND_MAX, WORD_MAX, Warning};
+use crate::{Commit, Cx, PLAYLIST_MAX, ROUND_MAX, WORD_MAX};
 use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use chatroom_core::Warning;
 
 /// The URL of a finished merge's bookmark.
 const ALL_SONGS: &str = "\tall";

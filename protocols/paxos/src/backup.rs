@@ -6,11 +6,12 @@
 //! at a time, and drops it after 30 s of silence.
 
 use crate::rules::Rules;
-use crate::{Cx, ErrorCode, Paxos, injected_bugs};
+use crate::{Cx, Paxos, injected_bugs};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_consensus::ALPHA;
+use chatroom_core::ErrorCode;
 use chatroom_machine::{Conn, Duration, Instant};
 use chatroom_replica::escape::to_text;
 use chatroom_replica::state_machine::{Consistency, Request, StateMachine};

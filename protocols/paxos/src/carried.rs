@@ -8,14 +8,15 @@
 //! Such an answer cannot wait for a slow client. So a write still waits if the replies of its client's
 //! carried reads would exceed [`MAX_WEIGHT`].
 
+use crate::Cx;
 use crate::framing::Framing;
 use crate::reasons::Unanswered;
 use crate::requests::{OVERHEAD, Requests};
-use crate::{Cx, ErrorCode};
 use alloc::collections::btree_map::Entry;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::string::String;
 use alloc::vec::Vec;
+use chatroom_core::ErrorCode;
 use chatroom_machine::Conn;
 use chatroom_replica::state_machine::StateMachine;
 

@@ -8,12 +8,13 @@ use crate::reasons::Unanswered;
 use crate::requests::RETRY;
 use crate::rules::Rules;
 use crate::value::Value;
-use crate::{Cx, ErrorCode, MAX_VALUE_LEN, Paxos};
+use crate::{Cx, MAX_VALUE_LEN, Paxos};
 use alloc::format;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use chatroom_consensus::{Change, Members};
+use chatroom_core::ErrorCode;
 use chatroom_machine::{Conn, Duration, Instant};
 use chatroom_replica::state_machine::StateMachine;
 

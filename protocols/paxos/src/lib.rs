@@ -42,11 +42,12 @@
 //! A server of a replicated key-value store, for any runtime:
 //!
 //! ```
-//! use chatroom_paxos::{Config, KeyValue, Node, Paxos, Sessions};
+//! use chatroom_core::Node;
+//! use chatroom_paxos::{Config, KeyValue, Paxos, Sessions};
 //!
 //! let server = Node::<Paxos<Sessions<KeyValue>>>::new(Config::new(0, 3))?;
 //! assert_eq!(server.servers(), 3);
-//! # Ok::<(), chatroom_paxos::ConfigError>(())
+//! # Ok::<(), chatroom_core::ConfigError>(())
 //! ```
 #![no_std]
 #![deny(clippy::float_arithmetic)]
@@ -92,7 +93,6 @@ mod watches;
 pub use change::MembershipRequest;
 pub use chat_room::ChatRoom;
 pub use chatroom_consensus::{Ballot, Change, InitialQuorum, Members, ParseBallotError};
-pub use chatroom_core::*;
 pub use chatroom_replica::{Answer, Consistency, Origin, Reply, Request, Sessions, StateMachine};
 pub use chatroom_store::KeyValue;
 pub use command::{Command, CrashPoint, Step};
@@ -126,6 +126,10 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_consensus::{Consensus, PAUSE};
+use chatroom_core::{
+    CloseReason, Context, Limits, Protocol, ProtocolGauge, Receipt, Refusal, SAFE_TEXT, SUSPICION,
+    Times, Warning,
+};
 use chatroom_machine::{Conn, Duration, Instant, Volume, VolumeId, VolumeKind};
 
 /// The configuration of a Paxos server.

@@ -1,11 +1,9 @@
 //! Messages that a server may send only after a sync, checked line by line by a test that plays its
 //! peer. Servers with an injected bug that send them too early must fail.
 
-use chatroom_core::{Config, LINKS, Node};
+use chatroom_core::{Config, LINKS, Node, PEER_TEXT};
 use chatroom_machine::{Conn, Instant};
-use chatroom_paxos::{
-    Broken, ChatRoom, Defect, InitialQuorum, LOG, Options, PEER_TEXT, Paxos, SNAPSHOT,
-};
+use chatroom_paxos::{Broken, ChatRoom, Defect, InitialQuorum, LOG, Options, Paxos, SNAPSHOT};
 use chatroom_test_drivers::{Disk, Solo};
 
 /// Server 0 of three, with its link to server 1.

@@ -1,7 +1,8 @@
 //! The ordered chat's past messages outlive snapshots: in a crash at any moment, and in a transfer.
 
+use chatroom_core::{LINKS, Node};
 use chatroom_machine::Machine;
-use chatroom_paxos::{Config, LINKS, LOG, Node, OrderedChat, Paxos, SNAPSHOT, SUM};
+use chatroom_paxos::{Config, LOG, OrderedChat, Paxos, SNAPSHOT, SUM};
 use chatroom_test_drivers::{Disk, Solo};
 
 type Server = Solo<Node<Paxos<OrderedChat>>>;

@@ -1,10 +1,11 @@
 //! A grid of one server, which is its own majority: what waits for the disk, what clients read, and
 //! how the log is truncated.
 
+use chatroom_core::Node;
 use chatroom_machine::{Checks, Conn, Duration, Halt};
 use chatroom_paxos::{
-    Broken, ChatRoom, Defect, Framing, InitialQuorum, KeyValue, LOG, Node, Options, OrderedChat,
-    Paxos, SNAPSHOT,
+    Broken, ChatRoom, Defect, Framing, InitialQuorum, KeyValue, LOG, Options, OrderedChat, Paxos,
+    SNAPSHOT,
 };
 use chatroom_test_drivers::{Disk, Solo};
 

@@ -1,7 +1,8 @@
 //! Clients that wait for a majority: each is answered in time, whatever the others send.
 
+use chatroom_core::{LINKS, Node};
 use chatroom_machine::{Checks, Conn, Disconnect, Duration, Machine};
-use chatroom_paxos::{KeyValue, LINKS, LOG, Node, OrderedChat, Paxos, StateMachine};
+use chatroom_paxos::{KeyValue, LOG, OrderedChat, Paxos, StateMachine};
 use chatroom_test_drivers::{Disk, Solo};
 use proptest::collection::vec;
 use proptest::prelude::*;

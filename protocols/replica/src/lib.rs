@@ -36,7 +36,5 @@ pub mod transfer;
 pub mod usage;
 pub mod watches;
 
-#[doc(inline)]
-pub use chatroom_core::units;
 pub use sessions::Sessions;
 pub use state_machine::{Answer, Consistency, Origin, Reply, Request, StateMachine};

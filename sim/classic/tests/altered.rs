@@ -1,7 +1,8 @@
 //! The chat server with a bug that is injected from outside: the server itself has no hooks for it.
 
-use chatroom_chat::{ChatEvent, ChatServer, Config, Counters, Gauges, LINKS, MASTERS, NodeEvent};
+use chatroom_chat::{ChatEvent, ChatServer, Config, NodeEvent};
 use chatroom_chat_world::chat::{Chat, server};
+use chatroom_core::{Counters, Gauges, LINKS, MASTERS};
 use chatroom_machine::Instant;
 use chatroom_machine::{
     Action, ApiMisuse, Conn, Dialled, Disconnect, Halt, Incoming, ListenerId, Machine, Refused,

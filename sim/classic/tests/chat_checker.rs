@@ -1,12 +1,13 @@
 //! Tests the checker on correct runs of the production server, in which one event is altered, left
 //! out or added. The checker must report that event, and nothing on the unaltered run.
 
-use chatroom_chat::{ChatEvent, ChatServer, CloseReason, LINKS, MASTERS, NodeEvent};
+use chatroom_chat::{ChatEvent, ChatServer, NodeEvent};
 use chatroom_chat_world::chat::judge::{
     ACCURACY, BOUNDS, COMPLETENESS, EMPTY_START, FIFO, INCARNATION_ORDER, NO_CREATION,
     NO_DUPLICATION, OWN, REPLIES, VALIDITY,
 };
 use chatroom_chat_world::chat::{Grid, Judge, Setup, cases, judge, server};
+use chatroom_core::{CloseReason, LINKS, MASTERS};
 use chatroom_machine::{Conn, Disconnect, Duration, Instant, RemoteId};
 use chatroom_sim::engine::run;
 use chatroom_sim::names::{Client, Host, Incarnation, Peer};

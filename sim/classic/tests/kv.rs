@@ -6,8 +6,9 @@ use chatroom_classic_worlds::kv::{
     Verdict, WATCH, check_linearizable,
 };
 use chatroom_classic_worlds::paxos::{Servers, Service};
+use chatroom_core::ErrorCode;
 use chatroom_machine::Duration;
-use chatroom_paxos::{Answer, ErrorCode, Origin, Reply, Request, StateMachine};
+use chatroom_paxos::{Answer, Origin, Reply, Request, StateMachine};
 use chatroom_replica::escape::to_text;
 use chatroom_sim::generate::{Draft, Profile};
 use chatroom_sim::linearizability::UNDECIDED;

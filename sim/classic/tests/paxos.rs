@@ -5,10 +5,9 @@ use chatroom_classic_worlds::paxos::{
     ACKNOWLEDGED, AGREEMENT, ALIKE, Chat, DURABILITY, Defect, Judge, ORDER, OWN, PROGRESS, Servers,
     VALIDITY,
 };
+use chatroom_core::{MASTERS, Node};
 use chatroom_machine::{Duration, Instant};
-use chatroom_paxos::{
-    Broken, ChatRoom, MASTERS, Node, NodeEvent, OrderedChat, Paxos, PaxosEvent, Value,
-};
+use chatroom_paxos::{Broken, ChatRoom, NodeEvent, OrderedChat, Paxos, PaxosEvent, Value};
 use chatroom_sim::engine::run;
 use chatroom_sim::generate::Profile;
 use chatroom_sim::lines::{ByLine, LineObserver};

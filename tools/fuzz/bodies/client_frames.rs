@@ -1,6 +1,7 @@
 //! Frames from a client of the key-value store, split into chunks in several ways. Every reply is a
 //! whole frame. If the connection stays open, only replies to `status` may depend on the split.
 
+use chatroom_core::{MASTERS, Node};
 use chatroom_machine::*;
 use chatroom_paxos::*;
 

@@ -2,6 +2,7 @@
 //! contract of the trait `Machine`, and exceeds no limit.
 
 use chatroom_chat::*;
+use chatroom_core::{LINKS, Limits, MASTERS, RESERVED_SLOTS};
 use chatroom_machine::*;
 use std::collections::BTreeSet;
 

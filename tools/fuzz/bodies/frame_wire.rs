@@ -2,6 +2,7 @@
 //! its outcome does not depend on how the bytes are cut.
 
 use chatroom_chat::*;
+use chatroom_core::{LINKS, MASTERS};
 use chatroom_machine::*;
 
 /// Everything that a stream led to.

@@ -1,6 +1,7 @@
 //! The hot paths of the core as functions, counted by `benches/instructions.rs`.
 
-use chatroom_chat::{ChatServer, Config, LINKS, MASTERS};
+use chatroom_chat::{ChatServer, Config};
+use chatroom_core::{LINKS, MASTERS};
 use chatroom_machine::{Action, Conn, Duration, Incoming, Instant, Machine};
 
 /// Server 0 of a grid, linked to all its peers, with one client. Methods that drive it return the

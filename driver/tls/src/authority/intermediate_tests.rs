@@ -2,7 +2,8 @@
 
 use super::*;
 use crate::{Credentials, Files, Holder, Layer, Role, Rules, Secured};
-use chatroom_chat::{ChatServer, Config, LINKS, MASTERS};
+use chatroom_chat::{ChatServer, Config};
+use chatroom_core::{LINKS, MASTERS};
 use chatroom_kit::repeat_if_stalled;
 use chatroom_machine::{Action, Incoming, Instant, Machine};
 use rustls::ClientConnection;

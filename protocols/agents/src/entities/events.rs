@@ -20,12 +20,12 @@ use crate::epoch::event_base;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use chatroom_core::units::parse_size;
 use chatroom_entity_protocol::limits::{DEFAULT_HISTORY, EVENT_OVERHEAD};
 use chatroom_entity_protocol::read::History;
 use chatroom_entity_protocol::reply::Events;
 use chatroom_entity_protocol::{After, Code, Failure, Position};
 use chatroom_machine::Duration;
-use chatroom_replica::units::parse_size;
 
 /// The attribute that says how many bytes of events each entity retains.
 pub(super) const HISTORY: &str = "history";

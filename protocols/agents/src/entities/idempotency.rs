@@ -11,8 +11,8 @@ use super::timers::coarse_deadline;
 use crate::agent::Turn;
 use crate::codec::{Read, Write};
 use alloc::vec::Vec;
+use chatroom_core::units::parse_duration;
 use chatroom_machine::Duration;
-use chatroom_replica::units::parse_duration;
 
 /// The attribute that says how long a result is kept after the last attempt of its call. It is also
 /// the payload of the timer that follows its change.

@@ -4,6 +4,7 @@
 use crate::harness::solo::{ChatSolo, Solo};
 use crate::harness::{at_ms, ms, us};
 use chatroom_chat::*;
+use chatroom_core::{CloseReason, GRACE, GREETING, LINKS, Limits, MASTERS};
 use chatroom_machine::*;
 
 fn limited(change: impl FnOnce(&mut Limits)) -> Solo {

@@ -2,6 +2,7 @@
 
 use crate::harness::solo::{ChatSolo, Solo};
 use chatroom_chat::*;
+use chatroom_core::{ACCEPT_RETRY, CloseReason, LINKS, MASTERS, SUSPICION};
 use chatroom_machine::*;
 
 #[test]

@@ -4,6 +4,7 @@
 use crate::harness::solo::{ChatSolo, Solo};
 use crate::harness::{at_ms, ms, us};
 use chatroom_chat::*;
+use chatroom_core::{CloseReason, GREETING, LINKS, OVERDUE, SUSPICION};
 use chatroom_machine::*;
 
 /// Starts server 0 with peer 2 up, and sends `first` on a second link.

@@ -3,6 +3,7 @@
 use crate::harness::solo::{ChatSolo, Solo};
 use crate::harness::{ms, us};
 use chatroom_chat::*;
+use chatroom_core::{CloseReason, SUSPICION};
 use chatroom_machine::*;
 
 /// Fails the dial of peer 0 and returns the pause until the next one. The other dials stay pending

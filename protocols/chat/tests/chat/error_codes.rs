@@ -3,6 +3,7 @@
 use crate::harness::ms;
 use crate::harness::solo::{ChatSolo, Solo};
 use chatroom_chat::*;
+use chatroom_core::{ErrorCode, IDLE, PLACE_TIMEOUT};
 
 fn server(clients: usize) -> Solo {
     let mut config = Config::new(0, 1);

@@ -3,6 +3,7 @@
 use crate::harness::solo::{ChatSolo, Solo};
 use crate::harness::{ms, us};
 use chatroom_chat::*;
+use chatroom_core::{CloseReason, LINKS, OVERDUE};
 use chatroom_machine::*;
 
 /// Starts server 1 of 4 with a log of at most `log` bytes.

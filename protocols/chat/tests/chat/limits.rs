@@ -3,6 +3,7 @@
 use crate::harness::ms;
 use crate::harness::solo::{ChatSolo, Solo};
 use chatroom_chat::*;
+use chatroom_core::{CloseReason, LINKS, Limits, MASTERS, PEER_TEXT, STALL, Warning};
 use chatroom_machine::*;
 
 /// The cost of each chunk queued for a client, beside its bytes.

@@ -3,6 +3,7 @@
 use crate::harness::solo::{ChatSolo, Solo};
 use crate::harness::{at_ms, ms};
 use chatroom_chat::*;
+use chatroom_core::{BACKOFF_MIN, CloseReason, LINKS, Limits, MAX_SERVERS};
 use chatroom_machine::*;
 
 /// Starts server 1 of 4, with a session with each of the others.

@@ -2,7 +2,8 @@
 //!
 //! An *incarnation* is one run of a server's process.
 
-use chatroom_chat::{Chat, Config, Node, Options, Protocol};
+use chatroom_chat::{Chat, Config, Options};
+use chatroom_core::{Node, Protocol};
 use chatroom_test_drivers::Net;
 use proptest::prelude::*;
 use proptest::test_runner::{TestError, TestRunner};

@@ -2,9 +2,8 @@
 
 use crate::order::keeps_order;
 use crate::random_grid::search;
-use chatroom_chat::{
-    Chat, ChatEvent, CloseReason, Config, Context, Limits, Options, Protocol, Receipt, Run,
-};
+use chatroom_chat::{Chat, ChatEvent, Config, Options};
+use chatroom_core::{CloseReason, Context, Limits, Protocol, Receipt, Run};
 use chatroom_machine::Conn;
 use std::borrow::Borrow;
 

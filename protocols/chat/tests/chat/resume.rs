@@ -6,6 +6,10 @@
 use crate::harness::solo::{ChatSolo, Solo};
 use crate::harness::{ms, us};
 use chatroom_chat::*;
+use chatroom_core::{
+    ACK_EVERY, BACKOFF_INCOMPATIBLE, CloseReason, GREETING, HEARTBEAT, HELLO_TIMEOUT, LINKS,
+    PEER_TEXT,
+};
 use chatroom_machine::*;
 
 const HELLO_ZERO: &str = "ping 0\nhello msg 1 4 70 resume\n";

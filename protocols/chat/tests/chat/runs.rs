@@ -2,6 +2,7 @@
 
 use crate::harness::solo::{ChatSolo, Solo};
 use chatroom_chat::*;
+use chatroom_core::{LINKS, Limits, SAFE_TEXT};
 use chatroom_machine::*;
 use proptest::prelude::*;
 

@@ -4,6 +4,7 @@
 use crate::harness::solo::{ChatSolo, Solo};
 use crate::harness::{at_ms, ms, us};
 use chatroom_chat::*;
+use chatroom_core::{CloseReason, IDLE, Limits, MASTERS, PLACE_TIMEOUT};
 use chatroom_machine::*;
 
 const IDLE_LINE: &str = "error idle for 10000.000ms or more: the place went to another client\n";

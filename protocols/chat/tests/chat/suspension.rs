@@ -4,6 +4,10 @@
 use crate::harness::solo::{ChatSolo, Solo};
 use crate::harness::{at_ms, ms, us};
 use chatroom_chat::*;
+use chatroom_core::{
+    BACKOFF_FLAPPING, BACKOFF_MAX, CloseReason, GREETING, HEARTBEAT, LINKS, OVERDUE,
+    PROGRESS_TIMEOUT, STALL, SUSPICION, WAKEUP_SLACK,
+};
 use chatroom_machine::*;
 
 /// Acts as a driver that wakes late: it reports the time before any bytes.

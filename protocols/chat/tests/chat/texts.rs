@@ -1,6 +1,7 @@
 //! What people read: events, close reasons, errors and times.
 
 use chatroom_chat::*;
+use chatroom_core::{CloseReason, MASTERS};
 use chatroom_machine::*;
 use std::collections::BTreeSet;
 

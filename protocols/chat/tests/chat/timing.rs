@@ -3,6 +3,10 @@
 use crate::harness::solo::{ChatSolo, Solo};
 use crate::harness::{at_ms, us};
 use chatroom_chat::*;
+use chatroom_core::{
+    ACCEPT_RETRY, BACKOFF_MIN, CloseReason, DIAL, EPISODE, GREETING, HEARTBEAT, LINKS, MASTERS,
+    SETTLED, SHUTDOWN, STALL, SUSPICION,
+};
 use chatroom_machine::*;
 
 #[test]

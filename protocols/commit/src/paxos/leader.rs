@@ -7,11 +7,12 @@ use crate::coordinator::{Origin, Request};
 use crate::rules::{Defect, Rules};
 use crate::servers::Servers;
 use crate::transaction::{Decision, Op, Pending, Txn};
-use crate::{CommitEvent, Cx, ErrorCode, OUTCOME_UNKNOWN, PIPELINE_MAX, REQUESTS_MAX};
+use crate::{CommitEvent, Cx, OUTCOME_UNKNOWN, PIPELINE_MAX, REQUESTS_MAX};
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use chatroom_core::ErrorCode;
 use chatroom_machine::Conn;
 
 /// The role of a server.

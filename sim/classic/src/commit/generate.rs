@@ -2,7 +2,7 @@
 
 use super::checker::{ANSWER, RECOVERY};
 use crate::slow;
-use chatroom_commit::MASTERS;
+use chatroom_core::MASTERS;
 use chatroom_machine::{Duration, Instant, ListenerId};
 use chatroom_sim::generate::{Commands, Draft, FaultModel, MS, PlanBuilder, Profile, WARM_UP};
 use chatroom_sim::names::Host;

@@ -8,8 +8,8 @@ use crate::paxos::{
     tolerated_disk_losses,
 };
 use crate::slow;
+use chatroom_core::MASTERS;
 use chatroom_machine::ListenerId;
-use chatroom_paxos::MASTERS;
 use chatroom_sim::generate::{Commands, Draft, FaultModel, MS, PlanBuilder, Profile, WARM_UP};
 use chatroom_sim::names::Host;
 use chatroom_sim::plan::{Change, DiskFault};

@@ -4,8 +4,8 @@
 
 use super::chat::Chat;
 use crate::slow;
+use chatroom_core::MASTERS;
 use chatroom_machine::{Instant, ListenerId};
-use chatroom_paxos::MASTERS;
 use chatroom_sim::generate::{Commands, Draft, END, FaultModel, MS, PlanBuilder, Profile};
 use chatroom_sim::names::Host;
 use chatroom_sim::plan::{Change, Plan};

@@ -4,8 +4,9 @@ use super::generate::{MEMORY, SNAPSHOT_NOTE};
 use crate::monitor::LogDecoder;
 use crate::slow;
 use chatroom_chat_world::advice::{DURABILITY, refused, unknown_values};
+use chatroom_core::{Node, Times};
 use chatroom_paxos::{
-    Broken, ChatRoom, Defect, InitialQuorum, Node, Options, Paxos, StateMachine, Times, Value,
+    Broken, ChatRoom, Defect, InitialQuorum, Options, Paxos, StateMachine, Value,
 };
 use chatroom_sim::engine::{Spawn, World};
 use chatroom_sim::generate::{Draft, Profile};

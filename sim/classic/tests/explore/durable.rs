@@ -1,8 +1,9 @@
 //! A chat server with a volume, in which it stores its client's broadcasts. No promise depends on
 //! these records: they let the explorer show when a record is durable.
 
-use chatroom_chat::{ChatServer, Config, Counters, Gauges, NodeEvent};
+use chatroom_chat::{ChatServer, Config, NodeEvent};
 use chatroom_chat_world::chat::{Chat, server};
+use chatroom_core::{Counters, Gauges};
 use chatroom_machine::{
     Action, ApiMisuse, Conn, Instant, Machine, Volume, VolumeId, VolumeKind, forward,
 };

@@ -1,6 +1,7 @@
 //! One chat server with the test as its driver.
 
-use chatroom_chat::{ChatServer, CloseReason, Config, NodeEvent};
+use chatroom_chat::{ChatServer, Config, NodeEvent};
+use chatroom_core::CloseReason;
 use chatroom_machine::Conn;
 
 pub type Solo = chatroom_test_drivers::Solo<ChatServer>;

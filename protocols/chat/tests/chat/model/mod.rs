@@ -5,6 +5,7 @@ mod reference;
 
 use crate::harness::solo::{ChatSolo, Solo};
 use chatroom_chat::*;
+use chatroom_core::{LINKS, MASTERS};
 use chatroom_machine::*;
 use proptest::prelude::*;
 use reference::{Output, Reference};

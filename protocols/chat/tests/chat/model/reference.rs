@@ -3,7 +3,7 @@
 
 mod clients;
 
-use chatroom_chat::{CloseReason, Limits};
+use chatroom_core::{CloseReason, Limits};
 use chatroom_machine::{Conn, Duration, Instant};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,6 +1,6 @@
 //! Warnings about probable mistakes in a hand-written plan, the schedule of one simulated run.
 
-use chatroom_chat::MASTERS;
+use chatroom_core::MASTERS;
 use chatroom_sim::names::Client;
 use chatroom_sim::plan::{Change, Plan, ScheduledChange, excerpt};
 use std::collections::{BTreeMap, BTreeSet};

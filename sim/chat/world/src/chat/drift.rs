@@ -2,7 +2,7 @@
 //! would be late, and the checker would blame it.
 
 use super::judge::DETECTION_LIMIT;
-use chatroom_chat::{HEARTBEAT, SUSPICION};
+use chatroom_core::{HEARTBEAT, SUSPICION};
 use std::ops::RangeInclusive;
 
 const MILLION: u64 = 1_000_000;

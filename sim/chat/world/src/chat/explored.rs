@@ -7,7 +7,8 @@ use super::judge::{
 };
 use super::{Chat, delivery};
 use crate::explored::{violated, without_timeouts};
-use chatroom_chat::{Config, LINKS, MASTERS, NodeEvent};
+use chatroom_chat::{Config, NodeEvent};
+use chatroom_core::{LINKS, MASTERS};
 use chatroom_machine::{Instant, ListenerId};
 use chatroom_sim::explore::{Cause, Model, State, Wire};
 use chatroom_sim::observer::Violation;

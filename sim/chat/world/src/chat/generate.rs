@@ -4,7 +4,7 @@
 
 use super::Setup;
 use super::payload::{garbage, text};
-use chatroom_chat::{LINKS, MASTERS};
+use chatroom_core::{LINKS, MASTERS};
 use chatroom_machine::ListenerId;
 use chatroom_sim::generate::{
     Commands, Draft, END, Families, FaultModel, MS, PlanBuilder, Profile,

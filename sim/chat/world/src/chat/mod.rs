@@ -20,7 +20,8 @@ pub use setup::Setup;
 use crate::advice::refused;
 use broken::{Broken, Defect};
 
-use chatroom_chat::{ChatServer, Config, Counters, Gauges, NodeEvent};
+use chatroom_chat::{ChatServer, Config, NodeEvent};
+use chatroom_core::{Counters, Gauges};
 use chatroom_machine::{Checked, Machine};
 use chatroom_sim::engine::{Spawn, World};
 use chatroom_sim::generate::{Draft, Profile};

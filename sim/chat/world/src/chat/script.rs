@@ -7,7 +7,8 @@ mod command;
 mod faults;
 
 use super::{Grid, Setup, server};
-use chatroom_chat::{ChatServer, Config, MASTERS, MAX_SERVERS, NodeEvent};
+use chatroom_chat::{ChatServer, Config, NodeEvent};
+use chatroom_core::{MASTERS, MAX_SERVERS};
 use chatroom_machine::{Duration, Instant};
 use chatroom_sim::engine::{Engine, Spawn, World};
 use chatroom_sim::generate::Profile;

@@ -4,7 +4,8 @@
 //! A *profile* selects the kinds of faults in generated plans.
 
 use super::drift;
-use chatroom_chat::{ChatServer, Config, LINKS, Limits, MASTERS, Options};
+use chatroom_chat::{ChatServer, Config, Options};
+use chatroom_core::{LINKS, Limits, MASTERS};
 use chatroom_sim::engine::Spawn;
 use chatroom_sim::generate::Profile;
 use chatroom_sim::names::Host;
@@ -111,7 +112,7 @@ fn check_bounds(plan: &Plan) -> Result<(), PlanError> {
                     drifts.start(),
                     drifts.end(),
                     super::judge::DETECTION_LIMIT.as_micros() / 1000,
-                    chatroom_chat::HEARTBEAT.as_micros() / 1000,
+                    chatroom_core::HEARTBEAT.as_micros() / 1000,
                 ),
             );
         }

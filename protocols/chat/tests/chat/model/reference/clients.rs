@@ -1,7 +1,7 @@
 //! Clients: which have a connection slot, which wait for one, and their replies.
 
 use super::{Client, IDLE, Output, PLACE_TIMEOUT, Reference, Role};
-use chatroom_chat::CloseReason;
+use chatroom_core::CloseReason;
 use chatroom_machine::{Conn, Instant};
 
 impl Reference {

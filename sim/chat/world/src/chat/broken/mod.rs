@@ -6,7 +6,8 @@ mod links;
 
 use super::judge::{COMPLETENESS, FIFO, NO_CREATION, NO_DUPLICATION, VALIDITY};
 use super::{Chat, server};
-use chatroom_chat::{ChatServer, Config, Counters, Gauges, LINKS, NodeEvent};
+use chatroom_chat::{ChatServer, Config, NodeEvent};
+use chatroom_core::{Counters, Gauges, LINKS};
 use chatroom_machine::{
     Action, ApiMisuse, Conn, Dialled, Disconnect, Duration, Incoming, Instant, ListenerId, Machine,
     Refused, forward,

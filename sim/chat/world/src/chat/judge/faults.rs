@@ -2,7 +2,7 @@
 //! a peer down.
 
 use crate::chat::setup::drifts;
-use chatroom_chat::{HEARTBEAT, WAKEUP_SLACK};
+use chatroom_core::{HEARTBEAT, WAKEUP_SLACK};
 use chatroom_machine::{Duration, Instant};
 use chatroom_sim::names::Host;
 use chatroom_sim::plan::{Change, Connects, Direction};

@@ -9,7 +9,7 @@ use super::{
     ACCURACY, AFTERMATH, BOUNDS, COMPLETENESS, Chat, CheckResult, Context, DETECTION_LIMIT, Judge,
     RECONNECT_LIMIT, cases, past, violated,
 };
-use chatroom_chat::{CloseReason, Gauges, HEARTBEAT, Limits};
+use chatroom_core::{CloseReason, Gauges, HEARTBEAT, Limits};
 use chatroom_machine::{Conn, Duration, Instant};
 use chatroom_sim::names::{Host, Incarnation};
 use chatroom_sim::recovery::RECENT_FAULT;

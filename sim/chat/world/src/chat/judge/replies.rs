@@ -9,7 +9,8 @@ use super::sessions::shown;
 use super::{
     BOUNDS, CheckResult, EMPTY_START, Judge, OWN, REPLIES, SETTLED, cases, past, violated,
 };
-use chatroom_chat::{CloseReason, HISTORY, MASTERS};
+use chatroom_chat::HISTORY;
+use chatroom_core::{CloseReason, MASTERS};
 use chatroom_machine::{Duration, Instant, ListenerId};
 use chatroom_sim::names::{Incarnation, Peer};
 
@@ -645,7 +646,7 @@ mod tests {
     use super::super::client::WatchEvent;
     use super::super::{Judge, Setup};
     use crate::chat::{Grid, server};
-    use chatroom_chat::MASTERS;
+    use chatroom_core::MASTERS;
     use chatroom_machine::{Duration, Instant};
     use chatroom_sim::engine::run;
     use chatroom_sim::names::{Client, Host};

@@ -9,7 +9,7 @@ use super::{
     CheckResult, EMPTY_START, FIFO, INCARNATION_ORDER, Judge, NO_CREATION, NO_DUPLICATION, PREFIX,
     SETTLED, STALL, VALIDITY, cases, past, violated,
 };
-use chatroom_chat::HEARTBEAT;
+use chatroom_core::HEARTBEAT;
 use chatroom_machine::{Conn, Instant};
 use chatroom_sim::names::Incarnation;
 use chatroom_sim::observer::{Ending, Violation};

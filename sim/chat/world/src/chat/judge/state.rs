@@ -5,7 +5,7 @@
 //! on it to be up.
 
 use super::client::{ClientState, WatchEvent};
-use chatroom_chat::{HEARTBEAT, SUSPICION};
+use chatroom_core::{HEARTBEAT, SUSPICION};
 use chatroom_machine::{Conn, Duration, Instant};
 use chatroom_sim::names::{Host, Incarnation, Peer};
 use chatroom_sim::observer::Ending;

@@ -3,7 +3,7 @@
 
 use super::command::Fault;
 use super::{CRASH_LIMIT, IMPOSSIBLE, Master, Mistake, START_LIMIT, host_id, invalid_pid};
-use chatroom_chat::LINKS;
+use chatroom_core::LINKS;
 use chatroom_machine::Duration;
 use chatroom_sim::names::Host;
 use chatroom_sim::plan::{Change, CrashMode, Direction, MAX_HOSTS};
