@@ -161,7 +161,8 @@ impl Commands for Clients {
             notices_old_disks: true,
             damaged_files: true,
             lost_disks: self.disk_losses,
-            // Without disks, the log would be lost with a majority, and nothing could be checked after that.
+            // Without disks, the log would be lost with a majority, and nothing could be checked
+            // after that.
             most_down: self.is_ephemeral.then_some((self.hosts - 1) / 2),
             ..FaultModel::default()
         }

@@ -285,7 +285,7 @@ fn servers_that_refuse_for_good_are_counted_and_can_violate_a_property() {
 
 #[test]
 fn some_clients_leave_or_close_their_sending_side() {
-    let plans = (0..10).map(|seed| AnySubject::plan(&probes(), seed, Profile::Chaos));
+    let plans = (0..10).map(|seed| probes().plan(seed, Profile::Chaos));
     let text: String = plans.map(|plan| plan.to_string()).collect();
     assert!(text.contains(" leave ") && text.contains(" finish "));
 }
@@ -330,7 +330,7 @@ fn some_links_lose_a_steady_share_of_their_messages() {
         .servers(2)
         .at_most_down(0);
     let most_hits = |simulation: &Simulation<Probe>| {
-        let plans = (0..100).map(|seed| AnySubject::plan(simulation, seed, Profile::Swarm));
+        let plans = (0..100).map(|seed| simulation.plan(seed, Profile::Swarm));
         // Scattered faults hit at most 128 messages, and hardly ever only one at a time.
         let hits = |plan: Plan| {
             plan.to_string()

@@ -51,7 +51,7 @@ fn cells() -> Simulation<Tickets> {
 }
 
 fn plans(simulation: &Simulation<Tickets>, profile: Profile, seeds: u64) -> Vec<Plan> {
-    let plan = |seed| AnySubject::plan(simulation, seed, profile);
+    let plan = |seed| simulation.plan(seed, profile);
     (0..seeds).map(plan).collect()
 }
 
