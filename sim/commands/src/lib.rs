@@ -228,7 +228,6 @@ enum Driver {
 #[derive(Clone, Copy, Debug)]
 enum InjectedBug {
     Agents(agents::Flaw),
-    AgentsDefect(agents::Defect),
     Chain(chain::Defect),
     Chat(Defect),
     Commit(commit::Defect),
@@ -246,9 +245,6 @@ impl FromStr for InjectedBug {
         if let Some(bug) = agents::Flaw::ALL.iter().find(|bug| bug.name() == name) {
             return Ok(Self::Agents(*bug));
         }
-        if let Some(bug) = agents::Defect::ALL.iter().find(|bug| bug.name() == name) {
-            return Ok(Self::AgentsDefect(*bug));
-        }
         if let Some(bug) = chain::Defect::ALL.iter().find(|bug| bug.name() == name) {
             return Ok(Self::Chain(*bug));
         }
@@ -265,7 +261,7 @@ impl FromStr for InjectedBug {
 impl InjectedBug {
     const fn protocol(self) -> Protocol {
         match self {
-            Self::Agents(_) | Self::AgentsDefect(_) => Protocol::Served(Choice::Agents),
+            Self::Agents(_) => Protocol::Served(Choice::Agents),
             Self::Chain(_) => Protocol::Served(Choice::Chain),
             Self::Chat(_) => Protocol::Served(Choice::Chat),
             Self::Commit(_) => Protocol::Served(Choice::Commit),

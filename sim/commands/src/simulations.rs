@@ -191,24 +191,20 @@ fn chat_room(bug: Option<InjectedBug>, by: Option<CommitBy>) -> Simulation {
 
 /// The test application of agents that call each other, in many configurations.
 fn agents(bug: Option<InjectedBug>, _: Option<CommitBy>) -> Simulation {
-    let flaws = agents::Flaw::ALL
-        .iter()
-        .map(|bug| (bug.name(), bug.about()));
-    let defects = agents::Defect::ALL
-        .iter()
-        .map(|bug| (bug.name(), bug.about()));
     Simulation {
         servers: match bug {
-            Some(InjectedBug::Agents(bug)) => Box::new(agents::broken_servers(bug)),
-            Some(InjectedBug::AgentsDefect(bug)) => {
-                Box::new(WithBackups::new(agents::defective_servers(bug), Some(bug)))
+            Some(InjectedBug::Agents(bug)) => {
+                Box::new(WithBackups::new(agents::broken_servers(bug), Some(bug)))
             }
             _ => Box::new(WithBackups::new(AgentServers::default(), None)),
         },
         #[cfg(unix)]
         driven: Some(Box::new(Driven::new(erased(AgentServers::default())))),
         model: None,
-        bugs: flaws.chain(defects).collect(),
+        bugs: agents::Flaw::ALL
+            .iter()
+            .map(|bug| (bug.name(), bug.about()))
+            .collect(),
     }
 }
 

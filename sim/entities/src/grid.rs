@@ -2,7 +2,7 @@
 
 use crate::effect::BACKGROUND_TASK_TYPE;
 use crate::feed::FEED;
-use chatroom_agents::flaws::{Defect, Flawed, Options};
+use chatroom_agents::flaws::{Flaw, Flawed, Options};
 use chatroom_agents::{AgentSpec, AgentType, Agents, Composition, SpaceBug};
 use chatroom_core::units::parse_size;
 use chatroom_core::{Config, Node};
@@ -100,7 +100,7 @@ pub(crate) struct Grid {
     /// The agent of the feed, if the grid has it at any time.
     pub(crate) feed: Option<AgentSpec>,
     /// An injected bug of the servers, below the entities.
-    pub(crate) defect: Option<Defect>,
+    pub(crate) flaw: Option<Flaw>,
     pub(crate) scrubs: bool,
     pub(crate) space_bug: Option<SpaceBug>,
     pub(crate) idle_bug: Option<IdleBug>,
@@ -167,7 +167,7 @@ impl Grid {
             composition,
             kinds: kinds.into(),
             feed: None,
-            defect: None,
+            flaw: None,
             scrubs: false,
             space_bug: None,
             idle_bug: None,
@@ -242,19 +242,17 @@ impl World for Grid {
 }
 
 /// Creates the servers of a grid with an injected bug.
-pub(crate) struct FlawedGrid<'a>(pub(crate) &'a Grid, pub(crate) Defect);
+pub(crate) struct FlawedGrid<'a>(pub(crate) &'a Grid, pub(crate) Flaw);
 
 impl World for FlawedGrid<'_> {
     type Machine = Node<Flawed>;
 
     fn spawn(&self, args: &Spawn) -> Node<Flawed> {
-        let Self(grid, defect) = self;
+        let Self(grid, flaw) = self;
         let options = Options {
             composition: grid.composition.clone(),
-            flaw: None,
+            flaw: Some(*flaw),
         };
-        Node::<Flawed>::new(grid.config(args, options))
-            .expect("the configuration has been checked")
-            .with_injected_bug(|server| server.inject(*defect))
+        Node::<Flawed>::new(grid.config(args, options)).expect("the configuration has been checked")
     }
 }

@@ -64,7 +64,7 @@ mod small_disks;
 use crate::directive::Directive;
 use crate::grid::{BACKLOG, Grid, HAS_FEED, IdleBug, QUOTA, SCRUBS};
 use crate::simulation::{Detail, Outcome, simulate};
-use chatroom_agents::flaws::{Defect, ENTITY_BUGS};
+use chatroom_agents::flaws::{ENTITY_BUGS, Flaw};
 use chatroom_agents::{AgentSpec, Composition, SpaceBug, entity_type, types};
 use chatroom_sim::generate::Profile;
 use chatroom_sim::observer::Violation;
@@ -134,9 +134,9 @@ const NOTES: [&str; 20] = [
 ];
 
 /// Injected bugs below the entities. Those of `--protocol agents` have other names.
-const DEFECTS: [(&str, Defect); 2] = [
-    ("cut-link-stops-calls", Defect::NoTunnels),
-    ("denies-new-type", Defect::StaleDenial),
+const FLAWS: [(&str, Flaw); 2] = [
+    ("cut-link-stops-calls", Flaw::NoTunnels),
+    ("denies-new-type", Flaw::StaleDenial),
 ];
 const IDLE_BUGS: [(&str, IdleBug); 2] = [
     ("idles-on-backlog", IdleBug::BesideBacklog),
@@ -159,9 +159,9 @@ impl EntityServers {
     /// Returns the names of the bugs that can be injected.
     pub fn injected_bugs() -> impl Iterator<Item = &'static str> {
         let of_entities = ENTITY_BUGS.iter().map(|(name, _)| *name);
-        let defects = DEFECTS.map(|(name, _)| name);
+        let flaws = FLAWS.map(|(name, _)| name);
         of_entities
-            .chain(defects)
+            .chain(flaws)
             .chain(SPACE_BUGS.map(|(name, _)| name))
             .chain(IDLE_BUGS.map(|(name, _)| name))
     }
@@ -192,7 +192,7 @@ impl EntityServers {
             ..Composition::default()
         };
         let mut grid = Grid::new(plan, &base, entity_type, &exerciser::kinds(plan)?)?;
-        grid.defect = self.bug_among(&DEFECTS);
+        grid.flaw = self.bug_among(&FLAWS);
         grid.space_bug = self.bug_among(&SPACE_BUGS);
         grid.idle_bug = self.bug_among(&IDLE_BUGS);
         if BACKLOG.get(plan)? > 0 {

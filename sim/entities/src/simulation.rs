@@ -115,7 +115,7 @@ pub(crate) fn simulate(
         history,
     };
     let observer = (recorder, Network::default());
-    let flawed = grid.defect.map(|defect| FlawedGrid(grid, defect));
+    let flawed = grid.flaw.map(|flaw| FlawedGrid(grid, flaw));
     let mut engine = match &flawed {
         Some(flawed) => Engine::new(flawed, &known, observer),
         None => Engine::new(grid, &known, observer),

@@ -25,14 +25,14 @@ use chatroom_core::{CloseReason, Config, Limits, Protocol, Receipt};
 use chatroom_machine::{Conn, Duration, Instant, Role, Volume, VolumeId};
 
 macro_rules! injected_bugs {
-    ($(#[$meta:meta])* enum $bugs:ident; $(#[doc = $about:literal] $name:ident: $text:literal,)*) => {
-        $(#[$meta])*
+    ($(#[doc = $about:literal] $name:ident: $text:literal,)*) => {
+        /// A bug that can be injected into a server with [`Options::flaw`].
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-        pub enum $bugs {
+        pub enum Flaw {
             $(#[doc = $about] $name,)*
         }
 
-        impl $bugs {
+        impl Flaw {
             /// All variants of this enum.
             pub const ALL: &'static [Self] = &[$(Self::$name),*];
 
@@ -56,9 +56,6 @@ macro_rules! injected_bugs {
 }
 
 injected_bugs! {
-    /// A bug that can be injected into a server with [`Options::flaw`].
-    enum Flaw;
-
     /// A message is applied although an earlier one of its sender was not.
     GapAdmitted: "gap-admitted",
     /// A restarted replica forgets which messages it has applied.
@@ -141,14 +138,6 @@ injected_bugs! {
     JoinedEarly: "joined-early",
     /// A local read does not wait for the earlier messages of its client.
     ReadOvertakes: "read-overtakes",
-}
-
-injected_bugs! {
-    /// A bug that can be injected into a server with [`Flawed::inject`]. New bugs belong here,
-    /// because users' programs may match on all variants of [`Flaw`].
-    #[non_exhaustive]
-    enum Defect;
-
     /// A replica answers a read without a read index.
     StaleRead: "stale-read",
     /// A write does not wake the clients that watch its key.
@@ -195,7 +184,6 @@ pub struct Options {
 pub struct Flawed {
     agents: Agents,
     bug: Option<Flaw>,
-    defect: Option<Defect>,
     /// The groups that this server led before.
     led: Vec<bool>,
     /// The groups that this server has wrongly bootstrapped alone.
@@ -203,22 +191,17 @@ pub struct Flawed {
 }
 
 impl Flawed {
-    /// Injects a bug into a server that has not started yet.
-    pub const fn inject(&mut self, defect: Defect) {
-        self.defect = Some(defect);
-    }
-
     fn inject_backup_bug(&mut self) {
         let Agents {
             backups, groups, ..
         } = &mut self.agents;
         for (&(coordinator, id), capture) in &mut backups.participant.captures {
-            if self.defect == Some(Defect::BackupWithoutOutbox) {
+            if self.bug == Some(Flaw::BackupWithoutOutbox) {
                 let buckets = capture.export.state.buckets.values_mut();
                 buckets
                     .flat_map(|bucket| bucket.outbox.values_mut())
                     .for_each(|stream| stream.waiting.clear());
-            } else if self.defect == Some(Defect::BackupUnpaused)
+            } else if self.bug == Some(Flaw::BackupUnpaused)
                 && let Some(group) = groups.directory.find_group(id)
                 && let Some(replica) = &mut groups.replicas[group]
             {
@@ -229,13 +212,11 @@ impl Flawed {
     }
 
     fn inject_restore_bug(&mut self) {
-        let defect = self.defect;
+        let bug = self.bug;
         for Replica { state, .. } in self.replicas() {
-            if defect == Some(Defect::MissingAgentOpened) {
+            if bug == Some(Flaw::MissingAgentOpened) {
                 state.end_vacancy();
-            } else if defect == Some(Defect::RestoredWithoutOwnSends)
-                && state.is_loading_own_streams()
-            {
+            } else if bug == Some(Flaw::RestoredWithoutOwnSends) && state.is_loading_own_streams() {
                 for bucket in state.buckets.values_mut() {
                     bucket.outbox.retain(|to, _| !to.is_agent());
                     bucket.inbox.retain(|from, _| !from.is_agent());
@@ -292,7 +273,7 @@ impl Flawed {
                     .write(&mut out);
                 }
                 Item::Table { .. } if self.has(Flaw::TableKeptSecret) => {}
-                Item::Reaches { .. } if self.defect == Some(Defect::NoTunnels) => {}
+                Item::Reaches { .. } if self.bug == Some(Flaw::NoTunnels) => {}
                 item @ (Item::Replica(..)
                 | Item::Reaches { .. }
                 | Item::Tunnel(_)
@@ -520,7 +501,6 @@ impl Protocol for Flawed {
         Self {
             agents,
             bug,
-            defect: None,
             led: Vec::new(),
             bootstrapped: Vec::new(),
         }
@@ -576,7 +556,7 @@ impl Protocol for Flawed {
         if self.has(Flaw::RecordsForgotten) && record.first() == Some(&0) {
             return;
         }
-        if self.defect == Some(Defect::InterleavedForgotten)
+        if self.bug == Some(Flaw::InterleavedForgotten)
             && let Some(owner) = record.strip_prefix(&[0]).and_then(|mut rest| rest.number())
             && self
                 .agents
@@ -636,7 +616,7 @@ impl Protocol for Flawed {
         {
             return;
         }
-        if self.defect == Some(Defect::RemovalIgnored)
+        if self.bug == Some(Flaw::RemovalIgnored)
             && matches!(command, Command::Order(super::Order::Want(what)) if what.starts_with("remove "))
         {
             return;

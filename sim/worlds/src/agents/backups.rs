@@ -14,7 +14,7 @@ mod checker;
 mod generate;
 mod transcript;
 
-use super::Defect;
+use super::Flaw;
 use chatroom_agents::Composition;
 use chatroom_agents::flaws::{Flawed, Options};
 use chatroom_core::{Config, Node};
@@ -38,7 +38,7 @@ const MINUTE: u64 = 60_000_000_000;
 struct Grid {
     composition: Composition,
     wall_clock: u64,
-    bug: Option<Defect>,
+    bug: Option<Flaw>,
 }
 
 impl World for Grid {
@@ -53,18 +53,14 @@ impl World for Grid {
         config.limits.high_water = 4_000;
         config.protocol = Options {
             composition: self.composition.clone(),
-            flaw: None,
+            flaw: self.bug,
         };
-        let node = Node::<Flawed>::new(config).expect("the values are within their bounds");
-        match self.bug {
-            Some(bug) => node.with_injected_bug(|server| server.inject(bug)),
-            None => node,
-        }
+        Node::new(config).expect("the values are within their bounds")
     }
 }
 
 #[derive(Debug)]
-struct Backups(Option<Defect>);
+struct Backups(Option<Flaw>);
 
 impl Subject for Backups {
     type World = Grid;
@@ -107,7 +103,7 @@ pub struct WithBackups<S> {
 impl<S: AnySubject> WithBackups<S> {
     /// Adds the scenario to `others`. `bug` is the bug to inject into the scenario's servers,
     /// which should be the one that the servers of `others` have.
-    pub const fn new(others: S, bug: Option<Defect>) -> Self {
+    pub const fn new(others: S, bug: Option<Flaw>) -> Self {
         Self {
             others,
             backups: Backups(bug),

@@ -64,7 +64,7 @@ mod writes;
 
 pub use backups::WithBackups;
 pub use chain::{chain, changed_chain, shop};
-pub use chatroom_agents::flaws::{Defect, Flaw};
+pub use chatroom_agents::flaws::Flaw;
 pub use checker::{Judge, PROGRESS};
 
 use chatroom_agents::flaws::{Flawed, Options};
@@ -111,9 +111,6 @@ fn replace_type(composition: &mut Composition, new: AgentType) {
     composition.types.push(new);
 }
 
-/// A bug, and the function that injects it into a server.
-type Injection<P> = (Defect, fn(&mut P, Defect));
-
 /// The system under test for agents: generates plans, and creates the servers and the checker for
 /// each.
 #[derive(Clone, Debug)]
@@ -122,7 +119,6 @@ pub struct AgentServers<P: Protocol = Agents> {
     /// select it. `None` selects the test application of [`chain()`].
     given: Option<(Composition, u16, String)>,
     flaw: Option<Flaw>,
-    defect: Option<Injection<P>>,
     /// An agent type with an injected bug, which replaces the type of the same name.
     buggy_type: Option<AgentType>,
     options: fn(Composition, Option<Flaw>) -> P::Options,
@@ -138,7 +134,6 @@ pub struct AgentWorld<P: Protocol> {
     deploys: u64,
     /// The number of servers with which the cluster begins. Any further hosts join later.
     initial_servers: u16,
-    defect: Option<Injection<P>>,
     limits: Limits,
     is_ephemeral: bool,
     times: Times,
@@ -149,7 +144,6 @@ impl Default for AgentServers {
         Self {
             given: None,
             flaw: None,
-            defect: None,
             buggy_type: None,
             options: |composition, _| composition,
         }
@@ -184,19 +178,6 @@ pub fn broken_servers(flaw: Flaw) -> AgentServers<Flawed> {
     AgentServers {
         given: None,
         flaw: Some(flaw),
-        defect: None,
-        buggy_type: None,
-        options: |composition, flaw| Options { composition, flaw },
-    }
-}
-
-/// Returns servers that run the test application of [`chain()`] with the injected bug `defect`.
-#[must_use]
-pub fn defective_servers(defect: Defect) -> AgentServers<Flawed> {
-    AgentServers {
-        given: None,
-        flaw: None,
-        defect: Some((defect, Flawed::inject)),
         buggy_type: None,
         options: |composition, flaw| Options { composition, flaw },
     }
@@ -226,11 +207,7 @@ impl<P: Protocol<Event = AgentsEvent> + 'static> World for AgentWorld<P> {
         } else {
             self.options.clone()
         };
-        let node = Node::new(config).expect("the values are within their bounds");
-        match self.defect {
-            Some((defect, inject)) => node.with_injected_bug(|server| inject(server, defect)),
-            None => node,
-        }
+        Node::new(config).expect("the values are within their bounds")
     }
 
     fn may_refuse(&self, reason: &str) -> bool {
@@ -324,7 +301,6 @@ impl<P: Protocol<Event = AgentsEvent> + 'static> Subject for AgentServers<P> {
             deployed: (self.options)(deployed, self.flaw),
             deploys,
             initial_servers,
-            defect: self.defect,
             limits: scenario::limits(plan)?,
             is_ephemeral,
             times: slow::times(plan),
@@ -340,8 +316,7 @@ impl<P: Protocol<Event = AgentsEvent> + 'static> Subject for AgentServers<P> {
         if let Some((.., options)) = &self.given {
             return options.clone();
         }
-        let defect = self.defect.map(|(defect, _)| defect.name());
-        match self.flaw.map(Flaw::name).or(defect) {
+        match self.flaw.map(Flaw::name) {
             Some(bug) => format!(" --protocol agents --broken {bug}"),
             None => " --protocol agents".to_owned(),
         }

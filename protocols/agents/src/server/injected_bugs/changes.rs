@@ -1,6 +1,6 @@
 //! Injected bugs in reconfiguration: bucket moves, voter changes and type upgrades.
 
-use super::{Defect, Flaw, Flawed};
+use super::{Flaw, Flawed};
 use crate::envelope::{Content, Envelope};
 use crate::event::Cx;
 use crate::keys::hash;
@@ -66,7 +66,7 @@ impl Flawed {
             Some(Flaw::MovedWithoutTime) => packed.now = 0,
             _ => {}
         }
-        if self.defect == Some(super::Defect::MovedWithoutSessions) {
+        if self.bug == Some(Flaw::MovedWithoutSessions) {
             packed.sessions = None;
         }
         packed.to_bytes()
@@ -76,17 +76,17 @@ impl Flawed {
     /// spreading of leaders over the servers. Called before each flush.
     pub(super) fn inject_membership_bug(&mut self, cx: &Cx<'_>) {
         let agents = &mut self.agents;
-        if self.defect == Some(Defect::AbsentAwaited) {
+        if self.bug == Some(Flaw::AbsentAwaited) {
             agents.membership.disks.clear();
-        } else if self.defect == Some(Defect::AbsentMisnamed) {
+        } else if self.bug == Some(Flaw::AbsentMisnamed) {
             agents
                 .membership
                 .disks
                 .values_mut()
                 .for_each(|disk| *disk = 1);
-        } else if self.defect == Some(Defect::NeverBalanced) {
+        } else if self.bug == Some(Flaw::NeverBalanced) {
             agents.balancer.due = None;
-        } else if self.defect == Some(Defect::LeadersFlap)
+        } else if self.bug == Some(Flaw::LeadersFlap)
             && agents.balancer.due.is_none()
             && let Some(leader) = agents
                 .groups

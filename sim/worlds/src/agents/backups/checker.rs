@@ -5,7 +5,7 @@
 
 use super::generate::{self, KEYS, OPERATOR};
 use super::transcript::{Connection, Exchange, Transcript};
-use crate::agents::{Defect, PROGRESS};
+use crate::agents::{Flaw, PROGRESS};
 use chatroom_agents::backup::Manifest;
 use chatroom_agents::reasons::ALREADY_RESTORED;
 use chatroom_machine::{Duration, Instant, Machine};
@@ -54,7 +54,7 @@ impl Effect {
 }
 
 pub(super) struct Checker {
-    bug: Option<Defect>,
+    bug: Option<Flaw>,
     transcript: Transcript,
     choice: Choice,
     variant: u64,
@@ -104,7 +104,7 @@ fn probes(history: &[Exchange]) -> [String; 2] {
 }
 
 impl Checker {
-    pub(super) fn new(plan: &Plan, bug: Option<Defect>) -> Self {
+    pub(super) fn new(plan: &Plan, bug: Option<Flaw>) -> Self {
         Self {
             bug,
             transcript: Transcript::default(),
