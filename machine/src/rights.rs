@@ -20,8 +20,8 @@ impl Role {
     /// All roles, in order of increasing permissions.
     pub const ALL: [Self; 3] = [Self::Read, Self::Speak, Self::Admin];
 
-    /// Parses the name of a role: `read`, `write` or `admin`, or `speak`, as certificates spell
-    /// `write`.
+    /// Parses the name of a role: `read`, `write` or `admin`, or `speak`, as older
+    /// certificates spell `write`.
     #[must_use]
     pub fn from_name(name: &str) -> Option<Self> {
         match name {
@@ -32,13 +32,12 @@ impl Role {
         }
     }
 
-    /// Returns the role's name in certificates and error replies. The role `write` is spelt `speak`
-    /// there.
+    /// Returns the role's name in certificates and error replies.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
             Self::Read => "read",
-            Self::Speak => "speak",
+            Self::Speak => "write",
             Self::Admin => "admin",
         }
     }
@@ -101,13 +100,13 @@ mod tests {
     fn role_and_own_rules_must_both_allow_a_command() {
         let mut rights = Rights::of(Role::Speak);
         assert_eq!(rights.refusal(Role::Speak, b"put a"), None);
-        let reason = "\"put\" is not allowed for the role speak: expected admin";
+        let reason = "\"put\" is not allowed for the role write: expected admin";
         let refusal = rights.refusal(Role::Admin, b" \tput a");
         assert_eq!(refusal.as_deref(), Some(reason));
         rights.allows = |role, word| role == Role::Admin || word != b"put";
         let refusal = rights.refusal(Role::Read, b"put\xff a");
         assert_eq!(refusal, None);
-        let reason = "\"put\" is not allowed for the role speak";
+        let reason = "\"put\" is not allowed for the role write";
         assert_eq!(rights.refusal(Role::Read, b"put").as_deref(), Some(reason));
         assert_eq!(rights.refusal(Role::Read, b""), None);
     }

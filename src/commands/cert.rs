@@ -15,8 +15,8 @@ use std::process::ExitCode;
 
 /// The maximum size of a key, certificate or revocation list file, in bytes.
 const MAX_FILE: usize = 16 << 20;
-/// The roles that can be given on the command line. `speak` means `write`.
-pub(super) const ROLES: [&str; 4] = ["read", "write", "admin", "speak"];
+/// The roles that can be given on the command line.
+pub(super) const ROLES: [&str; 3] = ["read", "write", "admin"];
 
 /// Create TLS certificates for a grid, if you have no certificate authority yet.
 ///
@@ -37,9 +37,8 @@ YOUR OWN AUTHORITY
         spiffe://DOMAIN/grid/NAME/node/ID
         spiffe://DOMAIN/grid/NAME/client/ROLE
 
-    NAME is the grid's name, and servers accept any DOMAIN. Spell the role `write` as `speak`,
-    which all releases understand. The key usage must not permit signing certificates or
-    revocation lists.
+    NAME is the grid's name, and servers accept any DOMAIN. The key usage must not permit
+    signing certificates or revocation lists.
 
 DNS NAMES
     If your authority signs only DNS names, give each server a `tls-name` in the grid file. A
@@ -92,9 +91,6 @@ enum Action {
         /// The commands that the client may send: read (get, scan, alive, watch, status), write
         /// (everything except crashing a server, tracing, and changing members or agents) or admin
         /// (everything).
-        ///
-        /// `speak` means `write`. It is that role's name inside certificates and in servers' error
-        /// replies.
         #[arg(value_parser = ROLES)]
         role: String,
         #[command(flatten)]

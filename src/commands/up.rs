@@ -109,7 +109,7 @@ pub(crate) struct Up {
     /// What the page may do to the watched grid: read, write (send messages) or admin (also crash
     /// servers, reconfigure agents, and retry or skip the stuck calls of entities).
     ///
-    /// `speak` is another name for `write`. With TLS, the page's certificate may allow less.
+    /// With TLS, the page's certificate may allow less.
     #[arg(long, default_value = "write", requires = "grid")]
     #[arg(value_parser = PossibleValuesParser::new(ROLES).map(|name| known_role(&name)))]
     role: Role,

@@ -281,7 +281,7 @@ fn tls_needs_a_role_and_the_same_grid() -> Result<(), Error> {
         let tls = Tls::read(own("pem"), own("key"), at("test-ca.pem"));
         Store::new(grid.config().tls(tls.unwrap()))
     };
-    store("test", "speak").put("a", [7; 50_000])?;
+    store("test", "write").put("a", [7; 50_000])?;
     let mut reader = store("test", "read");
     assert_eq!(reader.get("a")?, Some(vec![7; 50_000]));
     assert_eq!(code(reader.delete("a")), ErrorCode::Forbidden);

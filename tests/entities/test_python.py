@@ -140,7 +140,7 @@ class Others(unittest.TestCase):
     def test_an_entity_asks_a_store_under_tls(self):
         grid = closing(self, Servers(1))
         grid.write('state = "state"', AGENTS, tls=True)
-        for role in ("speak", "admin"):
+        for role in ("write", "admin"):
             grid.cert("client", "test", role)
         (grid.folder / "clerk.py").write_text(CLERK)
         command = [program(), "run", "clerk.py", "--grid", grid.file, "--id", "0", "--log", "error"]
@@ -149,7 +149,7 @@ class Others(unittest.TestCase):
         run = subprocess.Popen(command, cwd=grid.folder, env=ENVIRONMENT, stdout=subprocess.DEVNULL)
         self.addCleanup(run.wait)
         self.addCleanup(run.kill)
-        files = ["test-client-speak.pem", "test-client-speak.key", "test-ca.pem"]
+        files = ["test-client-write.pem", "test-client-write.key", "test-ca.pem"]
         options = {"timeout": TIMEOUT, "tls": chatroom.Tls(*(grid.folder / name for name in files))}
         client = closing(self, chatroom.Entities(grid.addresses, **options))
         clerk = client.get("Clerk", "c")

@@ -374,7 +374,7 @@ class SeparateServers(Case):
         self.addCleanup(grid.close)
         grid.write(tail='[agent.Counter]\ntype = "entity"\n', tls=True)
         files = {}
-        for role in ["admin", "speak"]:
+        for role in ["admin", "write"]:
             grid.cert("client", "test", role)
             names = [f"test-client-{role}.pem", f"test-client-{role}.key", "test-ca.pem"]
             files[role] = [grid.folder / name for name in names]
@@ -385,11 +385,11 @@ class SeparateServers(Case):
         app = self.app = App(self, CODE, start=False)
         app.options = ["--grid", grid.file, "--id", "0", "--http", f"{app.host}:{HTTP_PORT}"]
         self.fails(2, "the grid requires TLS", app.file, *app.options)
-        self.fails(2, "expected an admin", app.file, *app.options, *credentials("speak"))
+        self.fails(2, "expected an admin", app.file, *app.options, *credentials("write"))
         app.options += credentials("admin")
         grid.start(0, "--state", ".", "--log", "error")
         app.start()
-        self.connect(grid.addresses, chatroom.Tls(*files["speak"]))
+        self.connect(grid.addresses, chatroom.Tls(*files["write"]))
         self.assertEqual(self.counter().add(), 1)
         text = "é" * 30_000
         self.assertEqual(set(self.threads.map(lambda key: self.counter(key).echo(text=text), "abcdefgh")), {text})
@@ -403,9 +403,9 @@ class SeparateServers(Case):
         app.start()
         self.assertEqual(waiting.result(), "later")
 
-        context = ssl.create_default_context(cafile=files["speak"][2])
+        context = ssl.create_default_context(cafile=files["write"][2])
         context.check_hostname, context.verify_flags = False, ssl.VERIFY_DEFAULT
-        context.load_cert_chain(*files["speak"][:2])
+        context.load_cert_chain(*files["write"][:2])
         https = http.client.HTTPSConnection(app.host, HTTP_PORT, context=context, timeout=TIMEOUT)
         self.addCleanup(https.close)
         https.request("POST", "/Counter/a/add", "{}", {"Content-Type": "application/json"})

@@ -47,7 +47,7 @@ impl SecuredGrid {
         file.cert("client test admin");
         file.cert(&format!("revoke test {at}/test-client-admin.pem"));
         file.write(&format!("tls-crl = \"{at}/test-crl.pem\"\n{}", file.read()));
-        file.cert("client test speak");
+        file.cert("client test write");
         Self { file, hosts }
     }
 
@@ -128,18 +128,17 @@ fn refuses(mut master: Master, line: &str) -> bool {
 }
 
 #[test]
-fn the_role_write_is_issued_under_the_name_that_released_servers_know() {
+fn a_certificate_may_spell_the_role_write_as_speak() {
     let grid = SecuredGrid::new("std");
-    grid.cert("client test write");
     let certificate = Command::new("openssl")
         .args(["x509", "-noout", "-text", "-in"])
         .arg(grid.path("test-client-write.pem"))
         .output()
         .expect("this test needs OpenSSL 3");
-    let uri = "URI:spiffe://chatroom/grid/test/client/speak";
+    let uri = "URI:spiffe://chatroom/grid/test/client/write";
     assert!(text(&certificate.stdout).contains(uri), "{certificate:?}");
-    // Another authority may use the new name.
-    grid.cert_for("external", "URI:spiffe://x/grid/test/client/write");
+    // Certificates that are still in use have the role's older name.
+    grid.cert_for("external", "URI:spiffe://x/grid/test/client/speak");
     let _servers = grid.up();
     for name in ["test-client-write", "external"] {
         let mut client = grid.connect(name, 0, 10_000);
@@ -159,13 +158,13 @@ fn the_certificate_determines_the_role_of_a_client() {
         reader.wait_for("alive", "alive 0,1,2");
         let denied = reader.ask("broadcast no");
         assert!(
-            denied.ends_with("is not allowed for the role read: expected speak"),
+            denied.ends_with("is not allowed for the role read: expected write"),
             "{denied}"
         );
-        let mut speaker = grid.connect("test-client-speak", 1, 10_000);
+        let mut speaker = grid.connect("test-client-write", 1, 10_000);
         let denied = speaker.ask("broadcast yes\n  crash");
         assert!(
-            denied.ends_with("is not allowed for the role speak: expected admin"),
+            denied.ends_with("is not allowed for the role write: expected admin"),
             "{denied}"
         );
         reader.wait_for("get", "messages yes");
@@ -197,7 +196,7 @@ fn client_commands_work_with_certificates() {
     let _servers = grid.up();
     let [at, other, _] = grid.hosts.map(|host| format!("{host}:10000"));
     let reader = grid.options("read");
-    let speaker = grid.options("speak");
+    let speaker = grid.options("write");
     let until = |arguments: &str, wanted: &str| {
         wait_for(
             || run(arguments),
@@ -247,7 +246,7 @@ fn client_commands_work_with_certificates() {
         "irc --listen {gateway_host}:6667 {other} {speaker}"
     ));
     let _gateway = Server::spawn(gateway, gateway_host, 6667);
-    for (role, takes) in [("read", false), ("speak", true)] {
+    for (role, takes) in [("read", false), ("write", true)] {
         let mut irc = grid.connect(&format!("test-client-{role}"), 2, 6667);
         let said = format!("from IRC with {role}");
         let lines = format!(
@@ -272,7 +271,7 @@ fn connections_without_a_valid_certificate_are_refused() {
     for runtime in RUNTIMES {
         let grid = SecuredGrid::new(runtime);
         let _servers = grid.up();
-        let mut master = grid.connect("test-client-speak", 0, 10_000);
+        let mut master = grid.connect("test-client-write", 0, 10_000);
         master.wait_for("alive", "alive 0,1,2");
 
         // An authority of the same name, one of another name, and an expired certificate.
@@ -280,7 +279,7 @@ fn connections_without_a_valid_certificate_are_refused() {
         grid.cert("ca elsewhere");
         grid.cert("node elsewhere 2");
         grid.cert("client test read --days 0");
-        for name in ["node-2", "client-speak"] {
+        for name in ["node-2", "client-write"] {
             for end in ["pem", "key"] {
                 let from = format!("test-{name}.{end}");
                 let to = format!("other-{name}.{end}");
@@ -293,8 +292,8 @@ fn connections_without_a_valid_certificate_are_refused() {
             ("elsewhere-node-2", 3000, "ping 2"),
             ("test-node-2", 3000, "ping 1"),
             ("test-node-2", 3000, "pong 2\nping 1"),
-            ("test-client-speak", 3000, "ping 2"),
-            ("other-client-speak", 10_000, "get"),
+            ("test-client-write", 3000, "ping 2"),
+            ("other-client-write", 10_000, "get"),
             ("test-client-read", 10_000, "get"),
             ("test-client-admin", 10_000, "get"),
         ] {
@@ -353,7 +352,7 @@ fn dns_names_identify_servers() {
     }
     grid.write(&toml);
     let servers = grid.up();
-    let mut master = grid.connect("test-client-speak", 0, 10_000);
+    let mut master = grid.connect("test-client-write", 0, 10_000);
     master.wait_for("alive", "alive 0,1,2");
 
     grid.cert_for("two", "DNS:node-1.example.org, DNS:node-2.example.org");
@@ -381,7 +380,7 @@ fn dns_names_identify_servers() {
     assert_eq!(master.ask("alive"), "alive 0,1,2");
 
     // Our clients know the names only from the grid's file.
-    let status = format!("status {}:10000 {}", grid.hosts[0], grid.options("speak"));
+    let status = format!("status {}:10000 {}", grid.hosts[0], grid.options("write"));
     let refused = run(&status);
     let said = text(&refused.stderr);
     assert!(
@@ -441,7 +440,7 @@ fn incomplete_or_outdated_handshakes_are_refused() {
     for runtime in RUNTIMES {
         let grid = SecuredGrid::new(runtime);
         let _servers = grid.up();
-        let mut master = grid.connect("test-client-speak", 0, 10_000);
+        let mut master = grid.connect("test-client-write", 0, 10_000);
         master.wait_for("alive", "alive 0,1,2");
 
         let digits: Vec<u8> = TLS_1_2.bytes().filter(|byte| *byte != b' ').collect();
@@ -456,7 +455,7 @@ fn incomplete_or_outdated_handshakes_are_refused() {
             let _ = old.read_to_end(&mut reply);
             assert!(reply.ends_with(&PROTOCOL_VERSION), "{reply:x?}");
 
-            let mut config = (*grid.credentials("test-client-speak").client()).clone();
+            let mut config = (*grid.credentials("test-client-write").client()).clone();
             config.client_auth_cert_resolver = Arc::new(Nobody);
             let stranger = grid.connect_as(config.into(), 0, port);
             assert!(refuses(stranger, "get"));
@@ -465,7 +464,7 @@ fn incomplete_or_outdated_handshakes_are_refused() {
         // A command whose record is cut at every byte, and sent whole in the end.
         let mut cut = 0;
         loop {
-            let session = grid.connect("test-client-speak", 0, 10_000);
+            let session = grid.connect("test-client-write", 0, 10_000);
             let StreamOwned { mut conn, mut sock } = session.reader.into_inner();
             conn.complete_io(&mut sock).unwrap();
             conn.writer().write_all(b"broadcast cut\n").unwrap();
@@ -491,7 +490,7 @@ fn incomplete_or_outdated_handshakes_are_refused() {
 fn a_thousand_slow_handshakes_block_nobody() {
     let grid = SecuredGrid::new("std");
     let servers = grid.up();
-    let mut master = grid.connect("test-client-speak", 0, 10_000);
+    let mut master = grid.connect("test-client-write", 0, 10_000);
     master.wait_for("alive", "alive 0,1,2");
     let resident = || resident(servers[0].id()).unwrap();
     let before = resident();
@@ -505,7 +504,7 @@ fn a_thousand_slow_handshakes_block_nobody() {
             let _ = socket.write_all(&[byte]);
         }
         let begin = Instant::now();
-        let mut newcomer = grid.connect("test-client-speak", 0, 10_000);
+        let mut newcomer = grid.connect("test-client-write", 0, 10_000);
         newcomer.wait_for("alive", "alive 0,1,2");
         assert_eq!(master.ask("alive"), "alive 0,1,2");
         sleep(Duration::from_secs(1).saturating_sub(begin.elapsed()));
@@ -518,7 +517,7 @@ fn a_thousand_slow_handshakes_block_nobody() {
 fn certificates_can_be_renewed_and_revoked_at_run_time() {
     let grid = SecuredGrid::new("std");
     let _servers = grid.up();
-    let mut masters = [0, 1, 2].map(|id| grid.connect("test-client-speak", id, 10_000));
+    let mut masters = [0, 1, 2].map(|id| grid.connect("test-client-write", id, 10_000));
     for master in &mut masters {
         master.wait_for("alive", "alive 0,1,2");
     }
@@ -535,13 +534,13 @@ fn certificates_can_be_renewed_and_revoked_at_run_time() {
     }
     // Once all certificates are new, the old authority is removed, which closes every connection
     // that relies on it.
-    grid.cert("client test speak --renew");
+    grid.cert("client test write --renew");
     fs::write(grid.path("test-ca.pem"), new).unwrap();
     let mut masters = [0, 1, 2].map(|id| {
         // This connection still uses the old certificate.
         let mut closed = String::new();
         let _ = masters[id].reader.read_to_string(&mut closed);
-        grid.connect("test-client-speak", id, 10_000)
+        grid.connect("test-client-write", id, 10_000)
     });
     for master in &mut masters {
         master.wait_for("alive", "alive 0,1,2");
@@ -582,7 +581,7 @@ fn keys_are_private_and_nothing_is_overwritten() {
 fn no_error_contains_a_private_key() {
     let grid = SecuredGrid::new("std");
     let is_leaked = |said: &str| {
-        ["ca", "node-0", "client-speak"].iter().any(|name| {
+        ["ca", "node-0", "client-write"].iter().any(|name| {
             let key = fs::read_to_string(grid.path(&format!("{name}.good"))).unwrap();
             let secret = &key.lines().nth(1).unwrap()[..12];
             let listed = format!("{:?}", secret.as_bytes());
@@ -602,7 +601,7 @@ fn no_error_contains_a_private_key() {
     let serve = grid.serve(0, "");
     let (server, log) = grid.logged(host, 0, "");
     drop(server.master());
-    for name in ["client-speak", "ca"] {
+    for name in ["client-write", "ca"] {
         break_key(name);
     }
     let key = break_key("node-0");
@@ -615,7 +614,7 @@ fn no_error_contains_a_private_key() {
     assert!(!is_leaked(&said), "{said}");
     drop(server);
 
-    let client = grid.options("speak");
+    let client = grid.options("write");
     let file = &grid.file;
     let folder = grid.folder().display();
     for arguments in [
@@ -681,7 +680,7 @@ fn an_overdue_revocation_list_is_used_with_a_warning() {
     let (_server, log) = grid.logged(host, 0, "");
     let refused = refuses(grid.connect("test-client-admin", 0, 10_000), "get");
     assert!(refused, "it was revoked");
-    let client = grid.options("speak");
+    let client = grid.options("write");
     let list = grid.path("test-crl.pem");
     let status = run(&format!(
         "status {host}:10000 {client} --tls-crl {}",

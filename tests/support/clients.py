@@ -64,8 +64,8 @@ class Service(Servers):
         return all(up in status and "unready" not in status for status in statuses)
 
     def credentials(self):
-        self.cert("client", "test", "speak")
-        files = ["test-client-speak.pem", "test-client-speak.key", "test-ca.pem"]
+        self.cert("client", "test", "write")
+        files = ["test-client-write.pem", "test-client-write.key", "test-ca.pem"]
         return chatroom.Tls(*(self.folder / name for name in files))
 
     def at(self, address):

@@ -177,16 +177,16 @@ class Servers:
         subprocess.run(command, check=True, stdout=subprocess.DEVNULL, env=ENVIRONMENT)
 
     def secure(self) -> None:
-        """Writes the file of a grid with TLS, and lets `connect` use a certificate that may speak."""
+        """Writes the file of a grid with TLS, and lets `connect` use a certificate that may write."""
         self.write(tls=True)
-        self.cert("client", "test", "speak")
+        self.cert("client", "test", "write")
         self.tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         # The certificate names a node of the grid, not a host.
         self.tls.check_hostname = False
         # Otherwise the clients' key exchange uses P-384, which takes longer than the servers' handshakes.
         self.tls.set_ecdh_curve("prime256v1")
         self.tls.load_verify_locations(self.folder / "test-ca.pem")
-        self.tls.load_cert_chain(self.folder / "test-client-speak.pem", self.folder / "test-client-speak.key")
+        self.tls.load_cert_chain(self.folder / "test-client-write.pem", self.folder / "test-client-write.key")
 
     def command(self, number: int, *options: str) -> list[str]:
         """Returns the command for a server, which uses the grid's file if one was written."""

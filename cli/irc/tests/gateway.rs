@@ -64,7 +64,7 @@ fn client_whose_role_is_too_low_is_told_so() {
     world.limit(conn, Role::Read);
     assert_eq!(
         world.request(conn, "NICK ann"),
-        ["ERROR :Closing link: \"NICK\" is not allowed for the role read: expected speak"]
+        ["ERROR :Closing link: \"NICK\" is not allowed for the role read: expected write"]
     );
 }
 

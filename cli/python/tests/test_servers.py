@@ -148,7 +148,7 @@ class Services:
             tls = chatroom.Tls(f"{own}.pem", f"{own}.key", at / f"{ca}-ca.pem", **options)
             return self.client("Store", grid.addresses, tls=tls)
 
-        store("test", "speak").put("a", "x" * 50_000)
+        store("test", "write").put("a", "x" * 50_000)
         reader = store("test", "read")
         self.assertEqual(reader.get("a"), b"x" * 50_000)
         self.assertRaises(chatroom.ForbiddenError, reader.delete, "a")

@@ -161,7 +161,7 @@ fn services_of_one_node() {
             server.send(&lines.as_bytes()[..cut]);
             server.send(&lines.as_bytes()[cut..]);
             let refusal =
-                "error forbidden \"crash\" is not allowed for the role speak: expected admin";
+                "error forbidden \"crash\" is not allowed for the role write: expected admin";
             let wanted = format!("codes\n{refusal}\nalive ");
             assert!(
                 server.read.starts_with(&wanted),
@@ -228,7 +228,7 @@ fn own_rules_restrict_further() {
     let mut server = Server::<Chat>::new(Some(rights));
     server.send(b"broadcast x\nstatus\nget\n");
     let refused = ["broadcast", "status"]
-        .map(|word| format!("error {word:?} is not allowed for the role speak\n"));
+        .map(|word| format!("error {word:?} is not allowed for the role write\n"));
     assert_eq!(server.read, refused.concat() + "messages \n");
     let mut server = Server::<Chat>::new(None);
     server.send(b"crash\n");

@@ -28,8 +28,8 @@ pub struct Identity {
 pub enum Holder {
     /// The server with this id: `node/ID`.
     Node(u32),
-    /// A client with this role: `client/ROLE`. The role `write` is parsed from `write` or `speak`,
-    /// and always written as `speak`, the only name that the first two 0.1.0 releases know.
+    /// A client with this role: `client/ROLE`. Older certificates spell the role `write` as
+    /// `speak`.
     Client(Role),
 }
 
