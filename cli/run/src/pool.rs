@@ -248,10 +248,11 @@ impl Pool {
         };
         if worker.heard.is_none() {
             if let Some(json) = line.strip_prefix(MANIFEST) {
-                let manifest = match worker.role {
-                    Role::Successor | Role::Copy => Manifest::parse(json),
-                    // Only a main worker decides what is deployed.
-                    _ => Ok(Manifest::default()),
+                // Only a main worker decides what is deployed.
+                let manifest = if matches!(worker.role, Role::Successor | Role::Copy) {
+                    Manifest::parse(json)
+                } else {
+                    Ok(Manifest::default())
                 };
                 worker.manifest = Some(manifest.map_err(|why| format!("a valid manifest: {why}"))?);
                 return Ok(());
