@@ -155,8 +155,8 @@ STEPS = [
     Step("least-rust", RELEASE, BUILDS, f"{BESIDE} .ci/least-rust"),
     # The program as the server image has it.
     Step("server-only", RELEASE, BUILDS,
-         f"{BESIDE} cargo clippy -p chatroom --no-default-features --features=_server-only --locked -- -D warnings; "
-         f"{BESIDE} cargo check --no-default-features --features=_server-only --locked"),
+         f"{BESIDE} cargo clippy -p chatroom --no-default-features --locked -- -D warnings; "
+         f"{BESIDE} cargo check --no-default-features --locked"),
     # Crates outside the workspace, which the other steps do not see.
     Step("simulators", RELEASE, BUILDS,
          f"export {BESIDE}; cd tools/bench/simulators; cargo fmt --check; cargo clippy --locked -- -D warnings"),

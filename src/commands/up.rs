@@ -6,7 +6,7 @@ mod script;
 use super::cert::{ROLES, known_role};
 use super::connection;
 use super::{programs, replay};
-use chatroom_agents::flaws::Flaw;
+use chatroom_agents::injected_bugs::Flaw;
 use chatroom_host::failure::Failure;
 use chatroom_host::input;
 use chatroom_host::order::Order;

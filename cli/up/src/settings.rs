@@ -3,7 +3,7 @@
 use crate::networks::Networks;
 use crate::recorded_event::RecordedEvent;
 use crate::script::Script;
-use chatroom_agents::flaws::Flaw;
+use chatroom_agents::injected_bugs::Flaw;
 use chatroom_tls::{Credentials, Role};
 use std::path::PathBuf;
 use std::process::Command;

@@ -1,11 +1,11 @@
 //! Backups of agents as a client sees them: a [`Manifest`] that lists the contents, and *parts* that
 //! hold the data.
 
-#[cfg(any(feature = "_simulation", not(feature = "_server-only")))]
+#[cfg(feature = "simulation")]
 mod opening;
 
 pub use crate::backup_format::{Manifest, SavedAgent};
-#[cfg(any(feature = "_simulation", not(feature = "_server-only")))]
+#[cfg(feature = "simulation")]
 pub use crate::entities::saved;
 
 use crate::agent::BucketAddress;

@@ -240,7 +240,7 @@ impl Directory {
     }
 
     /// Returns the bucket of a route's `target` that handles `message` by the latest rules.
-    #[cfg(any(feature = "_simulation", not(feature = "_server-only")))]
+    #[cfg(feature = "simulation")]
     pub(crate) fn target(&self, target: &Target, message: &[u8]) -> Option<BucketAddress> {
         self.target_in(LogRules::LATEST, target, message)
     }

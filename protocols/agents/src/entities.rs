@@ -20,14 +20,14 @@ mod collation;
 mod dated;
 mod dates;
 mod dead_letters;
-#[cfg(any(feature = "_simulation", not(feature = "_server-only")))]
+#[cfg(feature = "simulation")]
 pub mod driver;
 mod effects;
 mod erase;
 mod events;
 pub(crate) mod extension;
 mod fingerprint;
-#[cfg(any(feature = "_simulation", not(feature = "_server-only")))]
+#[cfg(feature = "simulation")]
 mod flawed;
 mod idempotency;
 mod import;
@@ -46,7 +46,7 @@ mod records;
 mod repair;
 mod request_record;
 mod retries;
-#[cfg(any(feature = "_simulation", not(feature = "_server-only")))]
+#[cfg(feature = "simulation")]
 pub mod saved;
 mod search;
 mod sends;
@@ -59,7 +59,7 @@ mod upgrades;
 mod versions;
 
 pub(crate) use events::POLL_LIFE;
-#[cfg(any(feature = "_simulation", not(feature = "_server-only")))]
+#[cfg(feature = "simulation")]
 pub use flawed::ENTITY_BUGS;
 pub(crate) use indexes::Definition;
 pub(crate) use inspect::list_prefix;

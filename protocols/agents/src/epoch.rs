@@ -58,7 +58,7 @@ pub(crate) const fn id_at(incarnation: u64, now: Instant) -> u64 {
 }
 
 /// Returns the date of [`id_at`] in milliseconds since 1970.
-#[cfg(any(feature = "_simulation", not(feature = "_server-only")))]
+#[cfg(feature = "simulation")]
 pub(crate) const fn millis_of_id(id: u64) -> u64 {
     id.saturating_mul(NANOS_PER_ID) / 1_000_000
 }

@@ -153,7 +153,7 @@ pub(crate) enum Progress {
 
 impl Recovered {
     /// Returns whether chunks of a checkpoint were read, but not its end.
-    #[cfg(any(feature = "_simulation", not(feature = "_server-only")))]
+    #[cfg(feature = "simulation")]
     pub(crate) fn is_amid_chunks(&self) -> bool {
         self.open.as_ref().is_some_and(|open| open.size > 0)
     }

@@ -85,13 +85,13 @@ mod entity_host;
 mod envelope;
 mod epoch;
 mod event;
-#[cfg(any(feature = "_simulation", not(feature = "_server-only")))]
+#[cfg(feature = "simulation")]
 pub mod examples;
 mod findings;
 mod frame;
-#[cfg(any(feature = "_simulation", not(feature = "_server-only")))]
+#[cfg(feature = "simulation")]
 pub mod harness;
-#[cfg(any(feature = "_simulation", not(feature = "_server-only")))]
+#[cfg(feature = "simulation")]
 #[doc(hidden)]
 pub mod inspect;
 mod journal;
@@ -103,7 +103,7 @@ mod proposals;
 mod query;
 #[doc(hidden)]
 pub mod reasons;
-#[cfg(any(feature = "_simulation", not(feature = "_server-only")))]
+#[cfg(feature = "simulation")]
 mod reference;
 mod replica;
 mod reply;
@@ -122,19 +122,19 @@ mod window;
 pub use agent::{Address, Agent, Key, MAX_MESSAGE, Output, Turn, TurnId};
 pub use agent_type::{AgentType, Guard};
 pub use composition::{AgentSpec, Composition, MAX_AGENTS, Mistake};
-#[cfg(any(feature = "_simulation", not(feature = "_server-only")))]
+#[cfg(feature = "simulation")]
 #[doc(hidden)]
 pub use entities::driver;
 pub use entities::entity_type;
 pub use event::{AgentsEvent, Observed};
 pub use keys::BUCKETS;
-#[cfg(any(feature = "_simulation", not(feature = "_server-only")))]
+#[cfg(feature = "simulation")]
 pub use reference::{Answer, Dependency, Fault, Pending, Reference, Unfinished};
 #[doc(hidden)]
 pub use server::SpaceBug;
-#[cfg(any(feature = "_simulation", not(feature = "_server-only")))]
+#[cfg(feature = "simulation")]
 #[doc(hidden)]
-pub use server::injected_bugs as flaws;
+pub use server::injected_bugs;
 pub use server::{Agents, Command, Order};
 pub use supervisor::Supervisor;
 pub use table::{Placement, Table};
@@ -142,4 +142,4 @@ pub use trace::Traced;
 pub use types::{Locks, Machine, Store, types};
 
 /// False in a server-only build, so that the compiler removes the branches of injected bugs.
-const HAS_INJECTED_BUGS: bool = cfg!(any(feature = "_simulation", not(feature = "_server-only")));
+const HAS_INJECTED_BUGS: bool = cfg!(feature = "simulation");

@@ -27,7 +27,7 @@ mod denials;
 mod entities;
 mod groups;
 mod inbound;
-#[cfg(any(feature = "_simulation", not(feature = "_server-only")))]
+#[cfg(feature = "simulation")]
 #[doc(hidden)]
 pub mod injected_bugs;
 mod losses;

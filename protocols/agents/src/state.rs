@@ -38,7 +38,7 @@ pub(crate) use scope::{Scope, bucket_address};
 pub(crate) use sessions::{ISSUING_BUCKET, Sessions, issued_ids};
 pub(crate) use stop::Stop;
 pub(crate) use stream::{MAGIC, StreamWriter};
-#[cfg(any(feature = "_simulation", not(feature = "_server-only")))]
+#[cfg(feature = "simulation")]
 pub(crate) use turn::{read, unroutable};
 pub(crate) use writer::Writer;
 

@@ -2,7 +2,7 @@
 
 use crate::effect::BACKGROUND_TASK_TYPE;
 use crate::feed::FEED;
-use chatroom_agents::flaws::{Flaw, Flawed, Options};
+use chatroom_agents::injected_bugs::{Flaw, Flawed, Options};
 use chatroom_agents::{AgentSpec, AgentType, Agents, Composition, SpaceBug};
 use chatroom_core::units::parse_size;
 use chatroom_core::{Config, Node};

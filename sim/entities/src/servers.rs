@@ -64,7 +64,7 @@ mod small_disks;
 use crate::directive::Directive;
 use crate::grid::{BACKLOG, Grid, HAS_FEED, IdleBug, QUOTA, SCRUBS};
 use crate::simulation::{Detail, Outcome, simulate};
-use chatroom_agents::flaws::{ENTITY_BUGS, Flaw};
+use chatroom_agents::injected_bugs::{ENTITY_BUGS, Flaw};
 use chatroom_agents::{AgentSpec, Composition, SpaceBug, entity_type, types};
 use chatroom_sim::generate::Profile;
 use chatroom_sim::observer::Violation;

@@ -142,7 +142,8 @@ impl Agent for Desk {
         let mut desk = Self::default();
         for line in str::from_utf8(snapshot).ok()?.lines() {
             let mut words = line.split(' ');
-            let (name, address): (_, Address) = (words.next()?, words.next()?.parse().ok()?);
+            let name = words.next()?;
+            let address: Address = words.next()?.parse().ok()?;
             let bytes: Option<Vec<u8>> = words
                 .next()?
                 .split(',')

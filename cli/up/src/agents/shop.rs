@@ -11,7 +11,7 @@ use super::state::AgentsState;
 use crate::connection::Connection;
 use crate::grid::{Grid, host};
 use chatroom_agents::examples::fill;
-use chatroom_agents::flaws::Flaw;
+use chatroom_agents::injected_bugs::Flaw;
 use chatroom_agents::{AgentsEvent, Composition, Reference};
 use chatroom_core::MASTERS;
 use chatroom_sim::names::Client;

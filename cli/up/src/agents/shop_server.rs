@@ -1,7 +1,7 @@
 //! The server processes of the demo shop, the sample application of
 //! `chatroom up --protocol agents`. They report each event to the web UI's checker.
 
-use chatroom_agents::flaws::{Flaw, Flawed, Options};
+use chatroom_agents::injected_bugs::{Flaw, Flawed, Options};
 use chatroom_agents::{Agents, AgentsEvent, Composition};
 use chatroom_core::{Config, Node, Protocol};
 use chatroom_host::failure::Failure;

@@ -76,7 +76,7 @@ impl Entities {
     }
 
     /// Returns each map of an entity with all its items.
-    #[cfg(any(feature = "_simulation", not(feature = "_server-only")))]
+    #[cfg(feature = "simulation")]
     pub(super) fn whole_maps<'a>(
         &'a self,
         key: &'a str,

@@ -113,7 +113,7 @@ impl Queries {
         self.watches.remove(id).map(|(watch, _)| watch.after)
     }
 
-    #[cfg(any(feature = "_simulation", not(feature = "_server-only")))]
+    #[cfg(feature = "simulation")]
     pub(crate) fn inject_lost_wakeups(&mut self) {
         self.watches.inject_lost_wakeups();
     }

@@ -237,7 +237,7 @@ impl Pipeline {
     }
 
     /// Injected bug: removes a reply that is ready, even if earlier requests are still open.
-    #[cfg(any(feature = "_simulation", not(feature = "_server-only")))]
+    #[cfg(feature = "simulation")]
     pub(crate) fn inject_reordering_bug(&mut self) -> Option<(u64, Reply)> {
         let at = self.slots.iter().position(Slot::is_ready)?;
         let slot = self.slots.remove(at)?;

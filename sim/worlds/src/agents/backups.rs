@@ -16,7 +16,7 @@ mod transcript;
 
 use super::Flaw;
 use chatroom_agents::Composition;
-use chatroom_agents::flaws::{Flawed, Options};
+use chatroom_agents::injected_bugs::{Flawed, Options};
 use chatroom_core::{Config, Node};
 use chatroom_sim::engine::{Spawn, World};
 use chatroom_sim::generate::{Draft, Profile};

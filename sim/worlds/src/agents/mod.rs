@@ -64,10 +64,10 @@ mod writes;
 
 pub use backups::WithBackups;
 pub use chain::{chain, changed_chain, shop};
-pub use chatroom_agents::flaws::Flaw;
+pub use chatroom_agents::injected_bugs::Flaw;
 pub use checker::{Judge, PROGRESS};
 
-use chatroom_agents::flaws::{Flawed, Options};
+use chatroom_agents::injected_bugs::{Flawed, Options};
 use chatroom_agents::reasons::replay_refused;
 use chatroom_agents::{AgentType, Agents, AgentsEvent, Composition, Reference};
 use chatroom_chat_world::advice::refused;
