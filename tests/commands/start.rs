@@ -78,15 +78,27 @@ fn an_empty_variable_counts_as_unset() {
     assert!(text(&status.unwrap().stderr).starts_with("error: client port 9999"));
 }
 
+/// Ignoring one would lift a limit, or move the clients' port.
+#[test]
+fn the_variables_named_after_old_keys_of_a_grid_file_are_refused() {
+    for name in [
+        "CHATROOM_MASTERS",
+        "CHATROOM_MAX_MASTERS",
+        "CHATROOM_MAX_TEXT",
+    ] {
+        let mut command = chatroom(&serve(host(), 0, 1, ""));
+        let output = command.env(name, "1").output().unwrap();
+        let error = format!("error: unknown environment variable {name}\n");
+        assert!(text(&output.stderr).starts_with(&error), "{output:?}");
+        assert_eq!(output.status.code(), Some(2));
+    }
+}
+
 #[test]
 fn an_unknown_variable_is_an_error_that_suggests_the_nearest_name() {
     for (name, hint) in [
         ("CHATROOM_HOSTS", "did you mean CHATROOM_HOST? "),
         ("CHATROOM_MAXMESSAGE", "did you mean CHATROOM_MAX_MESSAGE? "),
-        // Ignoring these would lift a limit, or move the clients' port.
-        ("CHATROOM_MASTERS", ""),
-        ("CHATROOM_MAX_MASTERS", ""),
-        ("CHATROOM_MAX_TEXT", ""),
         ("CHATROOM_heartbeat", ""),
         ("CHATROOM_", ""),
     ] {
