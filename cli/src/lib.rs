@@ -102,7 +102,7 @@ fn execute<A: Args, S: Subject + Sync>(
         Some(("sim", given)) => match sim::Commands::<A>::from_arg_matches(given) {
             Ok(commands) => {
                 let (_, given) = given.subcommand().expect("clap requires a command");
-                commands.run_on(&format!("{program} sim"), |flags| subject(flags, given))
+                commands.run(&format!("{program} sim"), |flags| subject(flags, given))
             }
             Err(error) => output::exit_with(&error),
         },

@@ -96,7 +96,7 @@ pub struct CheckDeterminism {
 
 /// The arguments `A` of a command, together with the options `S` of the system under test.
 #[derive(Debug, Args)]
-pub struct With<A: Args, S: Args> {
+pub(crate) struct With<A: Args, S: Args> {
     #[command(flatten)]
     command: A,
     #[command(flatten)]
@@ -106,7 +106,7 @@ pub struct With<A: Args, S: Args> {
 /// The simulator's commands for the system under test `S`. Its options are parsed from the command
 /// line, and [`Subject::options`] turns them back into text for the commands that reports suggest.
 #[derive(Debug, Subcommand)]
-pub enum Commands<S: Args> {
+pub(crate) enum Commands<S: Args> {
     /// Simulate one run, with the requests and faults that a seed generates.
     Run(With<Run, S>),
     /// Simulate one run for each seed in a range, and report the first that violates a property.
@@ -123,20 +123,9 @@ pub enum Commands<S: Args> {
     CheckDeterminism(With<CheckDeterminism, S>),
 }
 
-impl<S: Subject + Args + Sync> Commands<S> {
-    /// Runs the parsed command. `program` is what the user types before the command's name, such as
-    /// `chatroom sim`, and appears in hints.
-    ///
-    /// # Errors
-    /// If the command cannot be carried out.
-    pub fn run(self, program: &str) -> Result<ExitCode, Failure> {
-        self.run_on(program, |subject| subject)
-    }
-}
-
 impl<S: Args> Commands<S> {
     /// Runs the parsed command on the system under test that `subject` makes of its options.
-    pub(crate) fn run_on<T: Subject + Sync>(
+    pub(crate) fn run<T: Subject + Sync>(
         self,
         program: &str,
         subject: impl FnOnce(S) -> T,

@@ -31,16 +31,16 @@ pub const BACKOFF_FLAPPING: Duration = Duration::from_millis(400);
 /// This keeps the total rate near 430 connection attempts per second, however many peers are down.
 /// A refused attempt costs about 40 µs of CPU time, mostly in the kernel, so reconnecting uses less
 /// than 2 % of a core.
-pub const BACKOFF_PER_MISSING_PEER: Duration = Duration::from_micros(2500);
+pub(crate) const BACKOFF_PER_MISSING_PEER: Duration = Duration::from_micros(2500);
 /// The cap on the reconnect delay when very many peers are unreachable. All servers must discover a
 /// newly started one within three seconds, and this leaves a margin of 500 ms.
-pub const BACKOFF_MANY_MISSING: Duration = Duration::from_millis(2500);
+pub(crate) const BACKOFF_MANY_MISSING: Duration = Duration::from_millis(2500);
 /// The reconnect delay at which doubling stops for a peer that has been up before, so that a
 /// restarted peer is reconnected within a second.
 ///
 /// Each further failure increases the delay by only a sixteenth. After about 30 s, the peer is
 /// dialled as rarely as one that was never up.
-pub const BACKOFF_RETURNING_PEER: Duration = Duration::from_millis(900);
+pub(crate) const BACKOFF_RETURNING_PEER: Duration = Duration::from_millis(900);
 /// Tolerance for late wake-ups. If the driver does not call the server for a heartbeat interval
 /// plus this time, the server concludes that its process was suspended (stopped, or not scheduled).
 pub const WAKEUP_SLACK: Duration = Duration::from_millis(50);
@@ -56,7 +56,7 @@ pub const PROGRESS_TIMEOUT: Duration = Duration::from_millis(2500);
 /// How many bytes a lagging peer must accept within [`PROGRESS_TIMEOUT`] to count as making
 /// progress. The value exceeds the 32 KiB that Linux may still accept for a peer that reads
 /// nothing.
-pub const PROGRESS_STEP: u32 = 64 << 10;
+pub(crate) const PROGRESS_STEP: u32 = 64 << 10;
 /// The minimum silence after which a peer's heartbeat is overdue. It allows for peers that send a
 /// heartbeat only every 500 ms.
 ///
@@ -65,7 +65,7 @@ pub const PROGRESS_STEP: u32 = 64 << 10;
 /// [`Times::overdue`] adjusts this value for longer heartbeat intervals.
 pub const OVERDUE: Duration = Duration::from_millis(600);
 /// How late a heartbeat may be before it is overdue.
-pub const HEARTBEAT_SLACK: Duration = Duration::from_millis(150);
+pub(crate) const HEARTBEAT_SLACK: Duration = Duration::from_millis(150);
 /// How long an unidentified connection must have been silent before it may be closed to make room
 /// for new ones. The grace period is needed because the first bytes arrive in a later packet than
 /// the one that opens the connection. After the handshake timeout, the connection may be closed
@@ -89,7 +89,7 @@ pub const PLACE_TIMEOUT: Duration = Duration::from_millis(500);
 pub const HELLO_TIMEOUT: Duration = Duration::from_millis(50);
 /// Replaces [`HELLO_TIMEOUT`] when this server holds unacknowledged broadcasts for the peer.
 /// Waiting longer pays off then, because only the peer's `hello` says which ones to resend.
-pub const LATE_HELLO_TIMEOUT: Duration = Duration::from_millis(200);
+pub(crate) const LATE_HELLO_TIMEOUT: Duration = Duration::from_millis(200);
 /// How many bytes of a peer's broadcasts trigger an acknowledgement ahead of the next heartbeat. An
 /// eighth of [`Limits::lag`] is used if that is less.
 ///
@@ -221,7 +221,7 @@ impl Times {
     /// Returns how long a peer must be silent for its heartbeat to be overdue: [`OVERDUE`], or the
     /// heartbeat interval plus [`HEARTBEAT_SLACK`] if that is longer.
     #[must_use]
-    pub fn overdue(&self) -> Duration {
+    pub(crate) fn overdue(&self) -> Duration {
         OVERDUE.max(self.heartbeat + HEARTBEAT_SLACK)
     }
 

@@ -140,22 +140,6 @@ impl<'a> Run<'a> {
         used
     }
 
-    /// Consumes messages as long as they are `length` bytes long and fit into `out`. Each message
-    /// is written to `out` after a `separator`. Returns the number of messages. The rest of `out`
-    /// may be overwritten.
-    pub fn join_into(&mut self, length: usize, separator: u8, out: &mut [u8]) -> usize {
-        let mut count = 0;
-        for entry in out.chunks_exact_mut(length.saturating_add(1)) {
-            let Some(line) = self.peek().filter(|line| line.body.len() == length) else {
-                break;
-            };
-            entry[0] = separator;
-            entry[1..].copy_from_slice(self.take_line(line));
-            count += 1;
-        }
-        count
-    }
-
     /// Returns the next line without taking it.
     #[inline(always)]
     fn peek(&self) -> Option<Line<'a>> {
@@ -264,31 +248,6 @@ mod tests {
             let relayed = expected.iter().filter(|_| is_client);
             let relayed = relayed.flat_map(|body| [b"to ", *body, b"\n"].concat());
             prop_assert_eq!(run.relayed(), relayed.collect::<Vec<_>>());
-        }
-
-        #[test]
-        fn joining_takes_what_iterating_does(
-            length in prop_oneof![1..140usize, Just(1_000)],
-            damage in proptest::option::of((any::<proptest::sample::Index>(), prop_oneof![Just(b'\n'), Just(b'?')])),
-            longest in 100..1_001usize,
-            room in 0..6usize,
-        ) {
-            let body = |at: usize| (at..at + length).map(|index| b'a' + index as u8 % 26).collect::<Vec<_>>();
-            let mut lines = [0, 1, 2, 3].map(|at| [b"m 10 ", &body(at)[..], b"\n"].concat()).concat();
-            if let Some((at, byte)) = damage {
-                *at.get_mut(&mut lines) = byte;
-            }
-            // Iterating leaves a short line at the very end.
-            lines.extend([b'.'; 16]);
-            let run = || Run::new(&lines, b"m 10 ", longest).expect("the prefix is short");
-            let mut joined = run();
-            let mut out = vec![0; room * (1 + length) + length];
-            let count = joined.join_into(length, b',', &mut out);
-            let alike = run().take(room).take_while(|body| body.len() == length);
-            let expected: Vec<_> = alike.flat_map(|body| [b",", body].concat()).collect();
-            prop_assert_eq!(&out[..count * (1 + length)], expected);
-            prop_assert_eq!(joined.taken(), count as u64);
-            prop_assert!(joined.eq(run().skip(count)));
         }
     }
 

@@ -268,12 +268,12 @@ impl SimDisk {
     }
 
     /// Adds the delay `by` to every commit that begins from now on.
-    pub fn set_slow(&self, by: Duration) {
+    pub(crate) fn set_slow(&self, by: Duration) {
         self.0.borrow_mut().slow = by;
     }
 
     /// Sets whether the disk hangs. While it does, neither current nor new commits complete.
-    pub fn set_hanging(&self, on: bool) {
+    pub(crate) fn set_hanging(&self, on: bool) {
         self.0.borrow_mut().hangs = on;
     }
 
@@ -294,7 +294,7 @@ impl SimDisk {
     }
 
     /// Deletes all files. Any [copy](Self::copy) of the disk is kept.
-    pub fn clear(&self) {
+    pub(crate) fn clear(&self) {
         let image = &mut *self.0.borrow_mut();
         image.files.clear();
         image.names.clear();
@@ -303,7 +303,7 @@ impl SimDisk {
     }
 
     /// Copies all files as a process sees them, replacing any earlier copy.
-    pub fn copy(&self) {
+    pub(crate) fn copy(&self) {
         let image = &mut *self.0.borrow_mut();
         let files = image.names.iter();
         let files = files.map(|(name, file)| (name.clone(), image.files[*file].bytes.clone()));
@@ -312,12 +312,12 @@ impl SimDisk {
 
     /// Returns whether there is a [copy](Self::copy).
     #[must_use]
-    pub fn is_copied(&self) -> bool {
+    pub(crate) fn is_copied(&self) -> bool {
         self.0.borrow().copy.is_some()
     }
 
     /// Replaces all files by those of the last [copy](Self::copy), if there is one.
-    pub fn restore(&self) {
+    pub(crate) fn restore(&self) {
         let Some(copy) = self.0.borrow().copy.clone() else {
             return;
         };
@@ -335,7 +335,7 @@ impl SimDisk {
     }
 
     /// Sets whether the disk is full. While it is, writes fail partway through.
-    pub fn set_full(&self, full: bool) {
+    pub(crate) fn set_full(&self, full: bool) {
         self.0.borrow_mut().full = full;
     }
 
@@ -348,13 +348,13 @@ impl SimDisk {
     }
 
     /// Sets whether the next sync of a file fails.
-    pub fn fail_sync(&self, fails: bool) {
+    pub(crate) fn fail_sync(&self, fails: bool) {
         self.0.borrow_mut().sync_fails = fails;
     }
 
     /// Flips a stored bit: bit `number`, modulo the number of stored bits. The zeros at the end of
     /// a file do not count.
-    pub fn flip(&self, number: u64) {
+    pub(crate) fn flip(&self, number: u64) {
         let image = &mut *self.0.borrow_mut();
         let Some((name, bit)) = image.locate(number, 8) else {
             return;
@@ -368,7 +368,7 @@ impl SimDisk {
     }
 
     /// Truncates a file just before stored byte `number`, modulo the number of stored bytes.
-    pub fn cut_file(&self, number: u64) {
+    pub(crate) fn cut_file(&self, number: u64) {
         let image = &mut *self.0.borrow_mut();
         if let Some((name, end)) = image.locate(number, 1) {
             let content = &mut image.files[image.names[&name]];
@@ -380,7 +380,7 @@ impl SimDisk {
 
     /// Removes the file that contains a stored byte: byte `number`, modulo the number of stored
     /// bytes.
-    pub fn lose_file(&self, number: u64) {
+    pub(crate) fn lose_file(&self, number: u64) {
         let image = &mut *self.0.borrow_mut();
         if let Some((name, _)) = image.locate(number, 1) {
             image.change(NameChange::Remove(name));

@@ -10,7 +10,8 @@ mod write;
 
 pub(crate) use excerpt::stretches;
 pub(crate) use messages::{Fate, Loss};
-pub use write::{Format, write_json_string};
+pub use write::Format;
+pub(crate) use write::write_json_string;
 
 use crate::names::{Client, Host, Incarnation, Peer};
 use crate::observer::{Cause, Context, DiskEvent, Event, Observer, Violation};
@@ -53,7 +54,7 @@ impl fmt::Display for Lane {
 impl Lane {
     /// Returns the host of the lane: the host itself, or the one that the client connects to.
     #[must_use]
-    pub const fn host(self) -> Option<Host> {
+    pub(crate) const fn host(self) -> Option<Host> {
         match self {
             Self::Plan => None,
             Self::Host(host) => Some(host),

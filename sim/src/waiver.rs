@@ -28,7 +28,7 @@ impl Cause {
     /// The run is too short for a liveness property.
     pub const EARLY_END: Self = Self::new("the run ended before the servers had to recover");
     /// A fault is never repaired, so that no progress can be expected.
-    pub const LASTING_FAULT: Self = Self::new("a fault lasted until the end of the run");
+    pub(crate) const LASTING_FAULT: Self = Self::new("a fault lasted until the end of the run");
     /// Too many servers are down, or have lost their vote.
     pub const TOO_FEW_SERVERS: Self = Self::new("servers that progress may depend on were down");
     /// See [`UNDECIDED`](crate::linearizability::UNDECIDED).

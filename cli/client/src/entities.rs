@@ -36,7 +36,6 @@ pub mod sans_io {
     pub use super::find::parse_found;
     pub use super::numbering::random_id;
     pub use super::position::advance;
-    pub use super::reply::parse_events;
     pub use super::request::{EVENTS_WAIT, MAX_ARGUMENTS, Request};
     pub use super::session::{Dial, MAX_OPEN, Outcome, Session, Step, notice};
 }

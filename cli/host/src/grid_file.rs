@@ -86,7 +86,7 @@ impl GridFile {
     ///
     /// # Errors
     /// The file cannot be read, or is invalid; the error names the line of one mistake.
-    pub fn read(path: &Path) -> Result<Self, Failure> {
+    pub(crate) fn read(path: &Path) -> Result<Self, Failure> {
         let text = Self::read_text(path)?;
         let command = without_environment::<ServeOptions>();
         let source = Source::new(&path.display().to_string(), &text, command, &[]);

@@ -29,5 +29,5 @@ pub use crate::{
 
 /// The header of a recording.
 pub mod settings {
-    pub use crate::settings::{VERSION, header, parse, unknown, value};
+    pub use crate::settings::{header, parse, unknown, value};
 }

@@ -12,9 +12,9 @@ use std::os::unix::net::UnixStream;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// The exit status of a server that crashed, for example because a client told it to.
-pub const CRASHED: u8 = 3;
+pub(crate) const CRASHED: u8 = 3;
 /// The exit status after a shutdown that timed out before everything was sent.
-pub const UNFINISHED: u8 = 4;
+pub(crate) const UNFINISHED: u8 = 4;
 /// The hint for an error in which the operating system denied a thread or a file descriptor.
 pub const LIMITS: &str = "check the limits on processes and descriptors (ulimit -a)";
 
@@ -101,7 +101,7 @@ pub fn stop() -> Result<Stop, Failure> {
 ///
 /// # Errors
 /// If the system denies the sockets or the signal handlers.
-pub fn stop_and_hangups() -> Result<(Stop, UnixStream), Failure> {
+pub(crate) fn stop_and_hangups() -> Result<(Stop, UnixStream), Failure> {
     signals::stop_and_hangups()
         .map_err(|error| Failure::denied(format!("cannot catch signals: {error}"), LIMITS))
 }

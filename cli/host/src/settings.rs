@@ -9,7 +9,7 @@ use std::fmt::Write;
 use std::str::FromStr;
 
 /// The program's version, as written to the header of a recording.
-pub const VERSION: &str = env!("CARGO_PKG_VERSION");
+pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// The name of the memory budget for clients, as an option and in the header of a recording.
 pub(crate) const CLIENT_MEMORY: &str = "max-client-memory";

@@ -22,7 +22,7 @@ pub fn stop() -> io::Result<Stop> {
 
 /// Returns a [`Stop`] that SIGINT and SIGTERM trigger, and a socket that receives one byte per
 /// SIGHUP.
-pub fn stop_and_hangups() -> io::Result<(Stop, UnixStream)> {
+pub(crate) fn stop_and_hangups() -> io::Result<(Stop, UnixStream)> {
     let (sender, hangups) = UnixStream::pair()?;
     pipe::register(SIGHUP, sender)?;
     Ok((stop_by([SIGINT, SIGTERM])?, hangups))

@@ -27,7 +27,7 @@ const OFF: [&str; 6] = ["0", "false", "no", "off", "f", "n"];
 /// assert!(read("\"false\"").is_err());
 /// ```
 #[derive(Clone, Copy, Debug)]
-pub struct Switch;
+pub(crate) struct Switch;
 
 impl TypedValueParser for Switch {
     type Value = bool;

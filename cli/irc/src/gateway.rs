@@ -19,7 +19,7 @@ use std::fmt;
 pub const CLIENTS: ListenerId = ListenerId(0);
 /// The maximum number of clients. At the limit, a new client replaces the oldest one that has not
 /// completed its IRC registration. If there is none, the new client is refused.
-pub const MAX_CLIENTS: usize = 256;
+pub(crate) const MAX_CLIENTS: usize = 256;
 
 /// The maximum number of unsent bytes per client. A client that exceeds it is disconnected.
 const MAX_UNSENT: usize = 1 << 20;

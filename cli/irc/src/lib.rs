@@ -37,4 +37,4 @@ mod registration;
 mod relay;
 mod times;
 
-pub use gateway::{CLIENTS, Config, Gateway, GatewayEvent, MAX_CLIENTS};
+pub use gateway::{CLIENTS, Config, Gateway, GatewayEvent};

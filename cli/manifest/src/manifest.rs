@@ -151,7 +151,7 @@ impl Type {
     }
 
     /// Returns the indexes that servers keep, which may include one of the [`VERSION_FIELD`].
-    pub fn all_indexes(&self) -> impl Iterator<Item = Index> {
+    pub(crate) fn all_indexes(&self) -> impl Iterator<Item = Index> {
         let version = self.indexed_version().map(|_| Index {
             field: VERSION_FIELD.into(),
             collation: Collation::Plain.name().into(),

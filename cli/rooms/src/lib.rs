@@ -38,8 +38,5 @@ pub use line::{Line, Manner, Person};
 pub use message::{Message, Verb};
 pub use session::{Full, MAX_UNDELIVERED, Session, SessionEvent};
 pub use time::Time;
-pub use view::{
-    CONFIRM_TIMEOUT, Event, LeaveReason, MAX_BYTES, MAX_LINES, MAX_PEOPLE, MAX_ROOMS,
-    PRESENCE_TIMEOUT, View,
-};
+pub use view::{Event, LeaveReason, MAX_LINES, MAX_ROOMS, PRESENCE_TIMEOUT, View};
 pub use words::{Invalid, MAX_NAME_LEN, MAX_ROOM_LEN, MAX_TEXT_LEN, Name, Room, Text};

@@ -10,16 +10,16 @@ use alloc::vec::Vec;
 /// replays, so that repeated lines are recognised.
 pub const MAX_LINES: usize = 20_000;
 /// The maximum size of the texts of all kept lines, in bytes.
-pub const MAX_BYTES: usize = 16 << 20;
+pub(crate) const MAX_BYTES: usize = 16 << 20;
 /// The maximum number of people tracked. Others can speak, but are in no room.
-pub const MAX_PEOPLE: usize = 10_000;
+pub(crate) const MAX_PEOPLE: usize = 10_000;
 /// The maximum number of rooms tracked per person.
 pub const MAX_ROOMS: usize = 100;
 /// Milliseconds without a message after which a person counts as gone.
 pub const PRESENCE_TIMEOUT: u64 = 30 * 60 * 1000;
 /// After the client fails over, people whom the new server's history does not show have this many
 /// milliseconds to announce themselves. Then they are removed from their rooms.
-pub const CONFIRM_TIMEOUT: u64 = 3000;
+pub(crate) const CONFIRM_TIMEOUT: u64 = 3000;
 
 /// Milliseconds between checks for silent people.
 const CHECK_INTERVAL: u64 = 60_000;
@@ -217,7 +217,7 @@ impl View {
     }
 
     /// Discards an incomplete replay after the connection ended.
-    pub fn abort_replay(&mut self) {
+    pub(crate) fn abort_replay(&mut self) {
         if let Some(replay) = self.replay.take() {
             self.people = replay.previous_people;
         }
@@ -279,7 +279,7 @@ impl View {
     }
 
     /// Reports that `count` messages from a server were missed, except during a replay.
-    pub fn handle_gap(&mut self, server: u32, count: u64) {
+    pub(crate) fn handle_gap(&mut self, server: u32, count: u64) {
         if self.replay.is_none() {
             self.events.push_back(Event::Missed(server, count));
         }
@@ -423,7 +423,7 @@ impl View {
 
     /// Returns when to call [`handle_timeout`](Self::handle_timeout) next.
     #[must_use]
-    pub fn next_timeout(&self) -> Option<Time> {
+    pub(crate) fn next_timeout(&self) -> Option<Time> {
         let check = (!self.people.is_empty()).then_some(self.check_at);
         let due = [check, self.confirm_until].into_iter().flatten().min();
         due.filter(|_| self.replay.is_none())

@@ -59,21 +59,12 @@ impl Program {
         Ok(Self { path, python })
     }
 
-    /// Starts a worker, and returns its process and the socket for its messages. The worker
-    /// inherits standard output and standard error, and exits when the socket closes.
+    /// Starts a worker, and returns its process and the socket for its messages. The worker exits
+    /// when the socket closes. `adjust` may first redirect its output, or add to its environment.
     ///
     /// # Errors
     /// The process can't be started.
-    pub fn spawn(&self, mode: Mode) -> io::Result<(Child, UnixStream)> {
-        self.spawn_with(mode, |_| {})
-    }
-
-    /// Like [`spawn`](Self::spawn), but `adjust` may first redirect the worker's output, or add to
-    /// its environment.
-    ///
-    /// # Errors
-    /// The process can't be started.
-    pub fn spawn_with(
+    pub fn spawn(
         &self,
         mode: Mode,
         adjust: impl FnOnce(&mut Command),

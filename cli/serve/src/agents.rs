@@ -61,7 +61,7 @@ pub fn main(program: &'static str, types: impl IntoIterator<Item = AgentType>) -
 
 /// Returns the command line of [`main`], to which a program may add commands.
 #[must_use]
-pub fn command(program: &'static str) -> Command {
+pub(crate) fn command(program: &'static str) -> Command {
     let program = Command::new(program).subcommand_required(true);
     program.arg_required_else_help(true).subcommands(commands())
 }
@@ -84,7 +84,7 @@ pub fn replay_agents(
 
 /// Returns the commands `serve`, `replay` and `grid`.
 #[must_use]
-pub fn commands() -> Vec<Command> {
+pub(crate) fn commands() -> Vec<Command> {
     let grid = Arg::new("grid").long("grid").value_name("GRID");
     let grid = grid.required(true).value_parser(value_parser!(PathBuf));
     let grid = grid.help("The grid file, with the agents that the recorded servers had");
@@ -103,7 +103,7 @@ pub fn commands() -> Vec<Command> {
 ///
 /// # Errors
 /// The options conflict, the grid's file has a mistake, or the system denied a resource.
-pub fn run(
+pub(crate) fn run(
     program: impl Fn() -> Command,
     given: (&str, &ArgMatches),
     types: impl IntoIterator<Item = AgentType>,

@@ -131,7 +131,7 @@ impl GridFile {
 
     /// Returns whether the file sets `option` for server `id`.
     #[must_use]
-    pub fn sets(&self, id: u32, option: &str) -> bool {
+    pub(crate) fn sets(&self, id: u32, option: &str) -> bool {
         self.host.sets(id, option)
     }
 

@@ -50,7 +50,7 @@ pub use grid_command::{GridCommand, Simulator};
 #[cfg(unix)]
 pub use grid_file::GridFile;
 #[cfg(unix)]
-pub use protocols::{check_options, run};
+pub use protocols::run;
 #[cfg(unix)]
 pub use serve::Serve;
 #[cfg(unix)]

@@ -102,7 +102,10 @@ pub(crate) fn is_protocol_option(option: &str) -> bool {
 ///
 /// # Errors
 /// Names the option and the protocols that have it.
-pub fn check_options(matches: &ArgMatches, in_file: impl Fn(&str) -> bool) -> Result<(), Failure> {
+pub(crate) fn check_options(
+    matches: &ArgMatches,
+    in_file: impl Fn(&str) -> bool,
+) -> Result<(), Failure> {
     let Some(&chosen) = matches.get_one::<Choice>("protocol") else {
         return Ok(());
     };

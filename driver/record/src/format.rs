@@ -11,13 +11,13 @@ use chatroom_machine::{
 use std::fmt;
 
 /// The version of the format that is written.
-pub const VERSION: u8 = 3;
+pub(crate) const VERSION: u8 = 3;
 /// The oldest version that can be read.
-pub const OLDEST_VERSION: u8 = 2;
+pub(crate) const OLDEST_VERSION: u8 = 2;
 /// The longest body of a record, in bytes. A call that needs more ends the recording.
-pub const RECORD_MAX: usize = 16 << 20;
+pub(crate) const RECORD_MAX: usize = 16 << 20;
 /// The longest header, in bytes.
-pub const HEADER_MAX: usize = 64 << 10;
+pub(crate) const HEADER_MAX: usize = 64 << 10;
 
 const TRAILING: &str = "there are bytes after the last field";
 

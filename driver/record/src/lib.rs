@@ -86,9 +86,7 @@ mod replay;
 
 pub use difference::Difference;
 pub use file::{create, record};
-pub use format::{
-    Call, HEADER_MAX, NextTimeout, OLDEST_VERSION, Output, RECORD_MAX, Record, VERSION,
-};
+pub use format::{Call, NextTimeout, Output, Record};
 pub use reader::FormatError;
 pub use recorder::{FlushHandle, Recorder};
 pub use records::Records;

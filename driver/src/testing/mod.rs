@@ -10,7 +10,8 @@ mod toy;
 pub use arrivals::*;
 pub use ends::*;
 pub use storage::*;
-pub use toy::{Counts, ECHO, FLOOD, Plan, Toy, ToyEvent};
+pub(crate) use toy::FLOOD;
+pub use toy::{Counts, ECHO, Plan, Toy, ToyEvent};
 
 use crate::{Addresses, Error, Observer, Outcome, Stop, Stopper};
 use chatroom_machine::{Checked, Checks, Dialled, Disconnect, Machine, RemoteId, Side};

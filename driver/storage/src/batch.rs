@@ -72,7 +72,7 @@ struct SnapshotProgress {
 impl Batch {
     /// Returns the size of the encoded records in bytes.
     #[must_use]
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.parts.iter().map(|part| part.bytes.len()).sum()
     }
 
@@ -243,12 +243,6 @@ impl Batcher {
             self.abandoned.append(&mut machine.take_abandoned());
             self.needs_upkeep |= measure_at <= now || !self.abandoned.is_empty();
         }
-    }
-
-    /// Returns whether a batch is in progress.
-    #[must_use]
-    pub const fn is_busy(&self) -> bool {
-        self.busy
     }
 
     /// Returns whether [`take`](Batcher::take) may return a batch.

@@ -16,7 +16,7 @@ pub const ADDS: VolumeId = VolumeId(0);
 pub const TOTAL: VolumeId = VolumeId(1);
 
 /// The size of a record in bytes.
-pub const RECORD: usize = 64;
+pub(crate) const RECORD: usize = 64;
 const VOLUMES: &[Volume] = &[
     Volume {
         name: "adds",

@@ -185,12 +185,6 @@ impl<M> Checked<M> {
         &mut self.machine
     }
 
-    /// Returns the inner machine and drops the checks.
-    #[must_use]
-    pub fn into_machine(self) -> M {
-        self.machine
-    }
-
     /// Returns the first 64 contract violations since the start or the last
     /// [`take_breaches`](Self::take_breaches).
     #[must_use]

@@ -150,7 +150,7 @@ pub struct Breach {
 impl Breach {
     /// Returns the side that broke the rule.
     #[must_use]
-    pub const fn side(&self) -> Side {
+    pub(crate) const fn side(&self) -> Side {
         self.rule.side()
     }
 }

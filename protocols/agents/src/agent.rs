@@ -5,7 +5,8 @@ mod turn;
 
 pub use address::Address;
 pub(crate) use address::{BucketAddress, Origin};
-pub use turn::{MAX_MESSAGE, Output, Turn, TurnId};
+pub(crate) use turn::Output;
+pub use turn::{MAX_MESSAGE, Turn, TurnId};
 
 use alloc::format;
 use alloc::string::String;

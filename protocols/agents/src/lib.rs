@@ -119,7 +119,7 @@ mod trace;
 mod types;
 mod window;
 
-pub use agent::{Address, Agent, Key, MAX_MESSAGE, Output, Turn, TurnId};
+pub use agent::{Address, Agent, Key, MAX_MESSAGE, Turn, TurnId};
 pub use agent_type::{AgentType, Guard};
 pub use composition::{AgentSpec, Composition, MAX_AGENTS, Mistake};
 #[cfg(feature = "simulation")]
@@ -129,7 +129,7 @@ pub use entities::entity_type;
 pub use event::{AgentsEvent, Observed};
 pub use keys::BUCKETS;
 #[cfg(feature = "simulation")]
-pub use reference::{Answer, Dependency, Fault, Pending, Reference, Unfinished};
+pub use reference::{Answer, Dependency, Fault, Pending, Reference};
 #[doc(hidden)]
 pub use server::SpaceBug;
 #[cfg(feature = "simulation")]

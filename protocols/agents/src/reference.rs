@@ -82,18 +82,6 @@ pub enum Answer {
     Own,
 }
 
-/// A delivery, reply, timer or reconfiguration that is still outstanding, for liveness checks.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Unfinished {
-    /// The step number of the event since which this has been outstanding.
-    pub since: u64,
-    /// The servers needed for progress: those with replicas of the agents involved, and the server
-    /// of the waiting client.
-    pub servers: BTreeSet<u32>,
-    /// A description for failure reports.
-    pub text: String,
-}
-
 #[derive(Clone, Debug, Default)]
 struct Group {
     agent: u64,

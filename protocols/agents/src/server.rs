@@ -138,12 +138,6 @@ impl Agents {
         self.scrubber.is_manual = true;
     }
 
-    /// Injects a bug: the server copies its state whether or not that fits on the disk.
-    #[doc(hidden)]
-    pub const fn ignore_free_space(&mut self) {
-        self.inject_space_bug(SpaceBug::IgnoresFreeSpace);
-    }
-
     #[doc(hidden)]
     pub const fn inject_space_bug(&mut self, bug: SpaceBug) {
         self.groups.space.bug = Some(bug);

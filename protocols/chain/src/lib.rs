@@ -27,8 +27,6 @@ mod wire;
 
 pub use command::{Command, CrashPoint};
 pub use event::ChainEvent;
-pub use membership::GRACE;
-pub use playlist::{HISTORY_MAX, Update, WORD_MAX};
-pub use replica::{Body, Configuration, Message, OutOfOrder, Replica};
+pub use playlist::Update;
 pub use rules::{Broken, Defect, Rules, Sound};
-pub use server::{Chain, Options, REQUESTS_MAX};
+pub use server::{Chain, Options};

@@ -6,12 +6,12 @@ use alloc::string::String;
 use core::fmt;
 
 /// The longest song and the longest URL, in bytes.
-pub const WORD_MAX: usize = 1024;
+pub(crate) const WORD_MAX: usize = 1024;
 /// The maximum size of the history in bytes, counting songs, URLs and 64 bytes per update. Further
 /// updates are rejected. The limit is far below that of a peer's send queue
 /// ([`Limits::lag`](chatroom_core::Limits::lag)), because a new replica is sent the whole history
 /// at once.
-pub const HISTORY_MAX: usize = 4 << 20;
+pub(crate) const HISTORY_MAX: usize = 4 << 20;
 
 /// A change to the playlist: `add SONG URL` or `delete SONG`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -20,7 +20,7 @@ use chatroom_machine::{Conn, Duration, Instant, Role};
 use core::mem::take;
 
 /// The number of unanswered requests at which the server stops reading from its clients.
-pub const REQUESTS_MAX: usize = 1024;
+pub(crate) const REQUESTS_MAX: usize = 1024;
 
 type Cx<'a> = Context<'a, ChainEvent>;
 type Refusal = (ErrorCode, String);

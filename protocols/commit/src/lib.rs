@@ -142,7 +142,8 @@ pub use paxos::PaxosCommit;
 pub use round::{PendingRound, Report, Round};
 pub use rules::{Broken, Defect, Rules, Sound};
 pub use servers::Servers;
-pub use transaction::{Decision, Op, Pending, Rank, Txn};
+pub(crate) use transaction::Rank;
+pub use transaction::{Decision, Op, Pending, Txn};
 
 use crate::announcer::Announcer;
 use crate::armed::ArmedCrashes;
@@ -178,10 +179,10 @@ pub type NodeEvent = chatroom_core::NodeEvent<CommitEvent>;
 /// scales with the [suspicion timeout](Times::patience). It leaves time for former peers to
 /// reconnect: they redial at least every 80 ms, or every 2.5 ms times the number of missing servers
 /// if that is longer.
-pub const GRACE: Duration = Duration::from_millis(500);
+pub(crate) const GRACE: Duration = Duration::from_millis(500);
 /// The maximum time for which a decision's log record is buffered in order to share a sync with the
 /// next record. Paxos Commit waits longer while its disk is overloaded.
-pub const HOLD: Duration = Duration::from_millis(10);
+pub(crate) const HOLD: Duration = Duration::from_millis(10);
 /// The longest song and the longest URL, in bytes.
 pub const WORD_MAX: usize = 1024;
 /// The maximum size of the playlist in bytes, counting songs, URLs and 32 bytes per entry. An `add`
@@ -216,7 +217,7 @@ fn send_status<P>(
 pub const OUTCOME_UNKNOWN: &str = "the outcome is unknown: use get SONG to check";
 /// Once this many requests wait at a server, including those that it has forwarded to the
 /// coordinator, it answers further `add` and `delete` commands of its clients with an error.
-pub const REQUESTS_MAX: usize = 1024;
+pub(crate) const REQUESTS_MAX: usize = 1024;
 /// The maximum number of transactions that run together.
 pub const PIPELINE_MAX: u32 = 1024;
 /// The maximum size of a round in bytes of text, unless it has only one transaction.
@@ -399,7 +400,7 @@ impl<R: Rules> Commit<R> {
 
     /// Returns the coordinator, as far as this server knows it.
     #[must_use]
-    pub fn coordinator(&self) -> Option<u32> {
+    pub(crate) fn coordinator(&self) -> Option<u32> {
         let rank = self.ledger.rank?;
         (self.mode != Mode::Out).then(|| rank.coordinator(self.servers))
     }

@@ -20,7 +20,7 @@ const fn bit(server: u32) -> Option<u64> {
 impl Servers {
     /// Returns whether the set contains `server`.
     #[must_use]
-    pub fn contains(&self, server: u32) -> bool {
+    pub(crate) fn contains(&self, server: u32) -> bool {
         match bit(server) {
             Some(bit) => self.low & bit != 0,
             None => self.high.contains(&server),
@@ -40,7 +40,7 @@ impl Servers {
 
     /// Returns whether the set contains all of `other`.
     #[must_use]
-    pub fn is_superset(&self, other: &Self) -> bool {
+    pub(crate) fn is_superset(&self, other: &Self) -> bool {
         self.low & other.low == other.low && self.high.is_superset(&other.high)
     }
 
@@ -57,7 +57,7 @@ impl Servers {
 
     /// Returns the intersection with `other`.
     #[must_use]
-    pub fn intersection(&self, other: &Self) -> Self {
+    pub(crate) fn intersection(&self, other: &Self) -> Self {
         Self {
             low: self.low & other.low,
             high: self.high.intersection(&other.high).copied().collect(),
@@ -66,7 +66,7 @@ impl Servers {
 
     /// Returns a copy without `server`.
     #[must_use]
-    pub fn without(&self, server: u32) -> Self {
+    pub(crate) fn without(&self, server: u32) -> Self {
         let mut rest = self.clone();
         rest.remove(server);
         rest

@@ -10,7 +10,7 @@ use core::fmt::{self, Write};
 /// The coordinator of term `t` is server `t` modulo the number of servers, so the role rotates, and
 /// no two servers share a term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Rank {
+pub(crate) struct Rank {
     /// The coordinator's term.
     pub term: u64,
     /// Increases whenever the coordinator forms a group, admits servers or restarts the termination
@@ -21,7 +21,7 @@ pub struct Rank {
 impl Rank {
     /// Returns the coordinator of this term in a grid of `servers` servers.
     #[must_use]
-    pub const fn coordinator(self, servers: u32) -> u32 {
+    pub(crate) const fn coordinator(self, servers: u32) -> u32 {
         (self.term % servers as u64) as u32
     }
 }

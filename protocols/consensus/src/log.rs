@@ -67,7 +67,7 @@ impl<V: Value> Log<V> {
 
     /// Returns whether any slot beyond a gap is known to be decided.
     #[must_use]
-    pub fn has_gap(&self) -> bool {
+    pub(crate) fn has_gap(&self) -> bool {
         !self.ahead.is_empty()
     }
 

@@ -5,7 +5,6 @@ use crate::dates::Schedule;
 use crate::fields::{Fields, Invocation, Optional};
 use crate::job::Policy;
 use crate::limits::{MAX_CONTEXT, MAX_NAME};
-use crate::operation::Syntax;
 use crate::outcome::{Failure, Outcome};
 use crate::words::{messages, one_of};
 use alloc::vec::Vec;
@@ -132,19 +131,6 @@ messages! {
         "clear" => Clear(&'a str),
         /// Gives the `traceparent` that the call's sends, timers and background tasks get.
         "trace" => Trace(&'a str),
-    }
-}
-
-impl EffectKind {
-    /// Returns the first syntax that has the effect.
-    #[must_use]
-    pub const fn since(self) -> Syntax {
-        match self {
-            Self::Return | Self::Defer | Self::Reply | Self::State | Self::Delete => Syntax::V2,
-            Self::Send | Self::Ask | Self::Timer | Self::Cancel | Self::Event => Syntax::V2,
-            Self::At | Self::Every | Self::Post | Self::Start => Syntax::V3,
-            Self::Put | Self::Remove | Self::Clear | Self::Trace => Syntax::V3,
-        }
     }
 }
 

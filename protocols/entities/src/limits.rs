@@ -48,7 +48,7 @@ pub const MAX_MAPS: usize = 256;
 /// How many indexes a type may have.
 pub const MAX_INDEXES: usize = 16;
 /// How many conditions one `find` may have.
-pub const MAX_CONDITIONS: usize = 64;
+pub(crate) const MAX_CONDITIONS: usize = 64;
 /// For how much log time a `hold` gives a supervisor an attempt of a background task.
 pub const LEASE: Duration = Duration::from_secs(15);
 /// The longest pause between two attempts of a background task, unless its first pause is longer.

@@ -73,7 +73,7 @@ messages! {
 impl OperationKind {
     /// Returns the first syntax that has the operation.
     #[must_use]
-    pub const fn since(self) -> Syntax {
+    pub(crate) const fn since(self) -> Syntax {
         match self {
             Self::Call | Self::Events | Self::Show | Self::Retry | Self::Skip => Syntax::V2,
             Self::Dead | Self::Redrive | Self::Drop | Self::Purge => Syntax::V3,

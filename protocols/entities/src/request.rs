@@ -115,16 +115,6 @@ impl Verb {
             Self::Entity(Retry | Skip | Redrive | Drop | Purge) | Self::Work => Access::Admin,
         }
     }
-
-    /// Returns the first syntax with which a server can serve the request.
-    #[must_use]
-    pub const fn since(self) -> Syntax {
-        match self {
-            Self::Entity(operation) => operation.since(),
-            Self::Types | Self::Keys | Self::Ping | Self::Bye | Self::Work => Syntax::V2,
-            Self::Find | Self::Recent | Self::Declare | Self::Next => Syntax::V3,
-        }
-    }
 }
 
 /// A request without its tag.
@@ -266,7 +256,7 @@ impl<'a> Request<'a> {
 
     /// Returns the first word.
     #[must_use]
-    pub const fn verb(&self) -> Verb {
+    pub(crate) const fn verb(&self) -> Verb {
         match self {
             Self::Entity { operation, .. } => Verb::Entity(operation.kind()),
             Self::Types => Verb::Types,

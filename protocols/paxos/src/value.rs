@@ -348,7 +348,7 @@ impl Value {
     }
 
     /// Returns the commands in order.
-    pub fn commands(&self) -> impl Iterator<Item = Entry<'_, [u8]>> {
+    pub(crate) fn commands(&self) -> impl Iterator<Item = Entry<'_, [u8]>> {
         let mut entries = if self.has_command() {
             self.bytes()
         } else {

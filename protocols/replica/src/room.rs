@@ -23,7 +23,7 @@ impl Room {
 
     /// Returns how many bytes a server should keep free beside the copy of a state of `size` bytes.
     #[must_use]
-    pub fn margin(self, size: u64) -> u64 {
+    pub(crate) fn margin(self, size: u64) -> u64 {
         self.reserve(size.max(MIN_MARGIN * self.unit))
     }
 

@@ -218,7 +218,7 @@ impl Pairs {
     }
 
     /// Inserts or overwrites a pair. Returns whether its key is new.
-    pub fn insert(&mut self, pair: Pair<'_>) -> bool {
+    pub(crate) fn insert(&mut self, pair: Pair<'_>) -> bool {
         self.replace(pair, |_| ()).is_none()
     }
 

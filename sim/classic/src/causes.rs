@@ -4,7 +4,7 @@ pub use chatroom_sim::recovery::RECENT_FAULT;
 use chatroom_sim::waiver::Cause;
 
 /// Three-phase commit and chain replication assume that servers fail by stopping.
-pub const BEYOND_CRASHES: Cause = Cause::new("a fault other than a crash occurred");
+pub(crate) const BEYOND_CRASHES: Cause = Cause::new("a fault other than a crash occurred");
 /// Times to live count by a server's clock.
 pub const FAST_CLOCK: Cause = Cause::new("a clock jumped ahead or ran fast");
 /// A change of members takes many rounds of consensus in a row.

@@ -53,9 +53,7 @@ pub use servers::EntityServers;
 #[cfg(unix)]
 pub use user::PrivateFiles;
 #[cfg(unix)]
-pub use user::{
-    Acceptance, ApplicationTest, Backup, Counterexample, Coverage, Finding, Limit, Summary, Totals,
-};
+pub use user::{Acceptance, ApplicationTest, Backup, Counterexample, Finding, Limit, Summary};
 
 use chatroom_sim::observer::Violation;
 

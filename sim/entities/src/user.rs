@@ -25,7 +25,7 @@ mod world;
 
 pub use backup::Backup;
 pub use console::PrivateFiles;
-pub use coverage::Coverage;
+pub(crate) use coverage::Coverage;
 pub use limits::Limit;
 pub use summary::Summary;
 pub use warning::Acceptance;
@@ -69,7 +69,7 @@ pub struct ApplicationTest {
 
 /// What the runs of a test have covered, not counting those for shrinking.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Totals {
+pub(crate) struct Totals {
     /// The calls that clients made.
     pub calls: usize,
     /// The calls from clients that got an error, such as a refusal.
@@ -242,17 +242,6 @@ impl ApplicationTest {
             .set_up(message, "setting its call timeout".into())
     }
 
-    /// Runs the calls and faults that `seed` generates. Returns a violation after shrinking it.
-    ///
-    /// # Errors
-    /// The worker provides no valid workload, or the agents are misconfigured.
-    pub fn run_seed(&mut self, seed: u64) -> io::Result<Option<Counterexample>> {
-        match self.find(seed)? {
-            Some(finding) => self.shrink(finding),
-            None => Ok(None),
-        }
-    }
-
     /// Does the first half of [`run_seed`](Self::run_seed), so that of several seeds that fail at
     /// once only one need be shrunk.
     ///
@@ -377,15 +366,9 @@ impl ApplicationTest {
         }
     }
 
-    /// Returns what the runs so far have covered.
-    #[must_use]
-    pub const fn totals(&self) -> Totals {
-        self.summary.totals
-    }
-
     /// Returns which invariants the passing runs have evaluated, if the worker reports that.
     #[must_use]
-    pub const fn coverage(&self) -> Option<&Coverage> {
+    pub(crate) const fn coverage(&self) -> Option<&Coverage> {
         self.summary.coverage.as_ref()
     }
 

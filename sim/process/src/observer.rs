@@ -49,7 +49,7 @@ pub struct MachineObserver<O> {
 
 impl<O> MachineObserver<O> {
     /// Creates an observer that shows the machines to `observer`.
-    pub const fn new(observer: O) -> Self {
+    pub(crate) const fn new(observer: O) -> Self {
         Self {
             observer,
             sockets: Vec::new(),
@@ -61,7 +61,7 @@ impl<O> MachineObserver<O> {
     }
 
     /// Returns the inner observer.
-    pub fn into_inner(self) -> O {
+    pub(crate) fn into_inner(self) -> O {
         self.observer
     }
 

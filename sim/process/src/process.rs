@@ -83,7 +83,7 @@ impl<M: Machine, const INJECTED_BUG: u8> Process<M, INJECTED_BUG> {
     /// # Panics
     /// If the driver rejects the machine.
     #[must_use]
-    pub fn new(machine: M, args: &Spawn, disk: SimDisk) -> Self {
+    pub(crate) fn new(machine: M, args: &Spawn, disk: SimDisk) -> Self {
         let shared = Shared::new();
         let choice = Choice::seed(args.seed).on("process");
         let kernel = Kernel::new(Rc::clone(&shared), choice, LISTENERS.into());
@@ -120,7 +120,7 @@ impl<M: Machine, const INJECTED_BUG: u8> Process<M, INJECTED_BUG> {
 
     /// Returns the machine.
     #[must_use]
-    pub fn machine(&self) -> &M {
+    pub(crate) fn machine(&self) -> &M {
         self.driver.machine().machine.machine()
     }
 

@@ -173,7 +173,7 @@ impl Step {
     /// independent steps interact is that one reads from the head of a stream while the other
     /// appends to its tail.
     #[must_use]
-    pub fn depends_on(self, other: Self) -> bool {
+    pub(crate) fn depends_on(self, other: Self) -> bool {
         let theirs = other.actors();
         if self.actors().iter().any(|host| theirs.contains(host)) {
             return true;

@@ -62,7 +62,7 @@ impl DiskFault {
     /// Returns a random corruption of stored data: a flipped bit in half of the cases, otherwise a
     /// truncated or removed file.
     #[must_use]
-    pub fn damage(choice: Choice) -> Self {
+    pub(crate) fn damage(choice: Choice) -> Self {
         let number = choice.on("bit").bits();
         match choice.on("damage").below(4) {
             0 => Self::CutFile(number),
@@ -190,7 +190,7 @@ impl DiskFamilies {
 
 /// In one out of eight plans, restores one host's disk from an earlier image during the period of
 /// faults, and restarts the host.
-pub fn add_old_disk(plan: &mut Plan, choice: Choice) {
+pub(crate) fn add_old_disk(plan: &mut Plan, choice: Choice) {
     if !choice.on("happens").chance(125) {
         return;
     }

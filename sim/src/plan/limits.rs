@@ -7,13 +7,13 @@ use std::fmt;
 /// The maximum number of hosts.
 pub const MAX_HOSTS: u16 = 64;
 /// The maximum number of changes in a plan.
-pub const MAX_EVENTS: usize = 200_000;
+pub(crate) const MAX_EVENTS: usize = 200_000;
 /// The maximum size of a [`Change::Say`], in bytes.
 pub const MAX_SAY: usize = 1 << 20;
 /// The maximum size of a plan's text, in bytes.
 pub const MAX_TEXT: usize = 64 << 20;
 /// The maximum number of notes in a plan.
-pub const MAX_NOTES: usize = 64;
+pub(crate) const MAX_NOTES: usize = 64;
 /// The maximum size of a note, its key and value together, in bytes.
 pub const MAX_NOTE: usize = 1 << 16;
 /// The latest time and the longest duration, in microseconds: about 115 days.

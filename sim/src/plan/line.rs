@@ -176,7 +176,7 @@ fn hex(digit: Option<u8>) -> Option<u8> {
 ///
 /// # Errors
 /// Always.
-pub fn wrong<T>(line: usize, expected: &str, found: &str) -> Result<T, PlanError> {
+pub(crate) fn wrong<T>(line: usize, expected: &str, found: &str) -> Result<T, PlanError> {
     let found = excerpt(found);
     fault(line, format!("expected {expected}, found {found:?}"))
 }

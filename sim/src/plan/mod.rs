@@ -9,16 +9,19 @@ mod message;
 mod stored_drafts;
 mod text;
 
-pub use disk::{DiskFamilies, DiskFault, add_disk_faults, add_old_disk};
+pub(crate) use disk::add_old_disk;
+pub use disk::{DiskFamilies, DiskFault, add_disk_faults};
 pub(crate) use limits::{
     FLOOD_LIMIT_NOTE, HEAL_NET_NOTE, INVARIANT_INTERVAL_NOTE, MOST_DOWN_NOTE, SAVED_FOR_NOTE,
     SPLIT_BATCHES_NOTE,
 };
 pub use limits::{
-    LOSES_DISKS_NOTE, MAX_DRIFT, MAX_EVENTS, MAX_HOSTS, MAX_MOMENT, MAX_NOTE, MAX_NOTES, MAX_SAY,
-    MAX_TEXT, PlanError, fault,
+    LOSES_DISKS_NOTE, MAX_DRIFT, MAX_HOSTS, MAX_MOMENT, MAX_NOTE, MAX_SAY, MAX_TEXT, PlanError,
+    fault,
 };
-pub use line::{excerpt, wrong};
+pub(crate) use limits::{MAX_EVENTS, MAX_NOTES};
+pub use line::excerpt;
+pub(crate) use line::wrong;
 pub use message::MessageFault;
 
 use crate::names::{Client, Host};
@@ -297,7 +300,7 @@ impl Plan {
     /// checksums may then accept corrupted messages, so a checker should not enforce the protocol's
     /// guarantees from [that change](Change::corrupts_link) on.
     #[must_use]
-    pub fn corrupts_links(&self) -> bool {
+    pub(crate) fn corrupts_links(&self) -> bool {
         self.events.iter().any(|event| event.change.corrupts_link())
     }
 

@@ -111,7 +111,7 @@ impl Recorder {
 ///
 /// # Errors
 /// Any error of `out`.
-pub fn write_json_string(out: &mut impl Write, text: &str) -> fmt::Result {
+pub(crate) fn write_json_string(out: &mut impl Write, text: &str) -> fmt::Result {
     out.write_char('"')?;
     for each in text.chars() {
         match each {

@@ -105,7 +105,7 @@ impl Workers {
             // The lock is held until the worker is added, so that `stop` can't miss it.
             let mut processes = workers.running()?;
             let (stdout, stderr) = capture.streams()?;
-            let (child, socket) = program.spawn_with(Mode::Test, |command| {
+            let (child, socket) = program.spawn(Mode::Test, |command| {
                 if let Some(confinement) = &workers.confinement {
                     confinement.confine(command, workers.scratch.path());
                 }

@@ -90,7 +90,7 @@ pub(super) fn take_frame<'a>(input: &mut &'a [u8]) -> Result<Option<&'a str>, Er
 }
 
 /// Parses the reply to `events` into the position for the next request, and the events.
-pub fn parse_events(reply: &str) -> Result<(u64, Vec<Event>), Error> {
+pub(crate) fn parse_events(reply: &str) -> Result<(u64, Vec<Event>), Error> {
     let page = parse_page(reply)?;
     Ok((page.last, numbered(&page)))
 }

@@ -37,12 +37,12 @@ const BOUNDS: [f64; 14] = [
 ];
 
 /// The number of threads that serve requests.
-pub const THREADS: usize = 1;
+pub(crate) const THREADS: usize = 1;
 
 /// The state of a server at one moment.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
-pub struct Measurement {
+pub(crate) struct Measurement {
     counters: Counters,
     gauges: Gauges,
     clients: ClientUsage,
@@ -62,7 +62,7 @@ pub struct Measurement {
 impl Measurement {
     /// Measures a server.
     #[must_use]
-    pub fn of<P: Protocol>(node: &Node<P>) -> Self {
+    pub(crate) fn of<P: Protocol>(node: &Node<P>) -> Self {
         Self {
             counters: node.counters().clone(),
             gauges: node.gauges(),
@@ -79,7 +79,7 @@ impl Measurement {
 
 /// The latest values for one server. The lock is held only to copy them.
 #[derive(Debug)]
-pub struct Metrics {
+pub(crate) struct Metrics {
     server: u32,
     runtime: &'static str,
     numbers: Mutex<Numbers>,
@@ -120,7 +120,7 @@ impl Numbers {
 
 /// The servers that must be up for a server to be ready.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Ready {
+pub(crate) enum Ready {
     /// As many servers as the protocol needs. For the chat, that is a majority of the grid,
     /// including this server.
     Majority,
@@ -131,7 +131,7 @@ pub enum Ready {
 impl Metrics {
     /// Creates the metrics of server `server` in a grid of `servers`, without any values yet.
     #[must_use]
-    pub fn new(server: u32, servers: u32, runtime: &'static str) -> Arc<Self> {
+    pub(crate) fn new(server: u32, servers: u32, runtime: &'static str) -> Arc<Self> {
         let latest = Measurement {
             counters: Counters::default(),
             clients: ClientUsage::default(),
@@ -168,7 +168,7 @@ impl Metrics {
     }
 
     /// Replaces the previous measurement.
-    pub fn update(&self, latest: Measurement) {
+    pub(crate) fn update(&self, latest: Measurement) {
         self.numbers().latest = latest;
     }
 
@@ -190,7 +190,7 @@ impl Metrics {
 
     /// If `event` reports that a peer went down for being silent, adds the length of its silence to
     /// the histogram. Ignores all other events.
-    pub fn record<E>(&self, event: &NodeEvent<E>) {
+    pub(crate) fn record<E>(&self, event: &NodeEvent<E>) {
         if let NodeEvent::Down {
             reason: CloseReason::Silent,
             silence,
@@ -221,7 +221,7 @@ impl Metrics {
     ///
     /// # Errors
     /// The address is taken or not available, or a thread cannot be started.
-    pub fn serve(
+    pub(crate) fn serve(
         self: &Arc<Self>,
         at: SocketAddr,
         ready: Ready,

@@ -79,7 +79,7 @@ impl fmt::Display for TurnId {
 
 /// An effect that an agent requests while it handles a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Output {
+pub(crate) enum Output {
     /// A reply: its receiver and its payload.
     Answer(Address, Vec<u8>),
     /// A message to other agents: the name of the route, and the payload.

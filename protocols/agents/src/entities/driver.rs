@@ -176,7 +176,7 @@ impl Driver {
     }
 
     /// Takes or renews the lease on an attempt of a background task.
-    pub fn hold(&mut self, run: &Run) {
+    pub(crate) fn hold(&mut self, run: &Run) {
         let tickets = Tickets::encode([run.ticket.number]);
         let operation = Operation::Hold(Hold {
             holder: NAME,

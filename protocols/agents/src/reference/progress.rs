@@ -2,7 +2,7 @@
 //!
 //! A *step* is the number that the caller gave to an event.
 
-use super::{Group, History, Reference, ServerRun, Unfinished, echo};
+use super::{Group, History, Reference, ServerRun, echo};
 use crate::agent::BucketAddress;
 use crate::state::ISSUING_BUCKET;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -54,26 +54,6 @@ pub struct Pending {
 }
 
 impl Reference {
-    /// Returns everything that should still happen: messages that must arrive, clients that must be
-    /// answered, and timers that must fire.
-    #[must_use]
-    pub fn unfinished(&self) -> Vec<Unfinished> {
-        let is_possible = |pending: &Pending| pending.groups.iter().all(|group| !group.is_lost);
-        let summary = |pending: Pending| {
-            let servers = pending.groups.into_iter().flat_map(|group| group.servers);
-            Unfinished {
-                since: pending.since,
-                servers: servers.chain(pending.server).collect(),
-                text: pending.text,
-            }
-        };
-        self.pending()
-            .into_iter()
-            .filter(is_possible)
-            .map(summary)
-            .collect()
-    }
-
     /// Returns all outstanding work with the groups that it needs. Unlike
     /// [`unfinished`](Self::unfinished), this includes work that lost disks may have made
     /// impossible.

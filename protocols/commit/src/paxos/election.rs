@@ -25,7 +25,7 @@ const MAX_DOUBLINGS: u32 = 8;
 impl<R: Rules> PaxosCommit<R> {
     /// Returns whether this server is connected to enough acceptors to choose a value.
     #[must_use]
-    pub fn has_quorum(&self) -> bool {
+    pub(crate) fn has_quorum(&self) -> bool {
         let acceptors = self.linked.iter().take_while(|&id| id < self.acceptors());
         acceptors.count() >= self.quorum() + usize::from(self.abstains)
     }

@@ -220,7 +220,7 @@ impl KeyValue {
     }
 
     /// Calls `visit` with each key that is not less than `from` and its value, until it breaks.
-    pub fn visit<'a>(
+    pub(crate) fn visit<'a>(
         &'a self,
         from: &[u8],
         mut visit: impl FnMut(&'a [u8], &'a [u8]) -> ControlFlow<()>,
@@ -233,7 +233,7 @@ impl KeyValue {
 
     /// Returns the number of keys that start with `prefix` and sort after `after`.
     #[must_use]
-    pub fn count(&self, prefix: &[u8], after: Option<&[u8]>) -> usize {
+    pub(crate) fn count(&self, prefix: &[u8], after: Option<&[u8]>) -> usize {
         self.ranks(prefix, after.unwrap_or_default()).len()
     }
 }

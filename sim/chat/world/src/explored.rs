@@ -7,7 +7,7 @@ use chatroom_sim::observer::Violation;
 /// Returns the timeouts of explored servers. Only the backoff before a dial ever expires: with
 /// heartbeats and their timeouts the search would not terminate.
 #[must_use]
-pub fn without_timeouts() -> Times {
+pub(crate) fn without_timeouts() -> Times {
     let never = Duration::from_millis(3_600_000);
     let at_once = Duration::from_micros(1);
     Times {

@@ -113,7 +113,7 @@ pub struct Judge {
 impl Judge {
     /// Creates a checker for a run of this plan.
     #[must_use]
-    pub fn new(plan: &Plan) -> Self {
+    pub(crate) fn new(plan: &Plan) -> Self {
         let mut sometimes = Sometimes::new();
         let mut changes = plan.events.iter().map(|event| &event.change);
         if changes.any(|change| matches!(change, Change::Kill(..))) {
@@ -136,7 +136,7 @@ impl Judge {
     }
 
     /// Takes the coverage counters, which say how often each interesting case occurred in the run.
-    pub fn sometimes(&mut self) -> Sometimes {
+    pub(crate) fn sometimes(&mut self) -> Sometimes {
         std::mem::take(&mut self.sometimes)
     }
 

@@ -27,25 +27,25 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 /// AC1: no two servers decide a transaction differently, and at the end all have the same playlist.
 pub const AGREEMENT: &str = "ac1-agreement";
 /// AC2: no server reverses a decision, in any incarnation.
-pub const REVERSAL: &str = "ac2-no-reversal";
+pub(crate) const REVERSAL: &str = "ac2-no-reversal";
 /// AC3: a transaction is committed only if all its participants voted YES.
 pub const VALIDITY: &str = "ac3-validity";
 /// AC4: a transaction is committed if there are no faults and nobody votes NO.
-pub const NON_TRIVIALITY: &str = "ac4-non-triviality";
+pub(crate) const NON_TRIVIALITY: &str = "ac4-non-triviality";
 /// AC5: once all faults are over, everything is decided and requests are answered.
-pub const TERMINATION: &str = "ac5-termination";
+pub(crate) const TERMINATION: &str = "ac5-termination";
 /// Property: a committed transaction is never lost, even if servers lose power.
-pub const DURABILITY: &str = "durability";
+pub(crate) const DURABILITY: &str = "durability";
 /// Property: after a total failure nothing is decided without the last server to fail. Otherwise
 /// two transactions could be committed in one slot.
-pub const LAST_TO_FAIL: &str = "last-to-fail";
+pub(crate) const LAST_TO_FAIL: &str = "last-to-fail";
 /// Property: no two concurrent transactions touch the same song.
-pub const ISOLATION: &str = "isolation";
+pub(crate) const ISOLATION: &str = "isolation";
 /// Property: once a client is told of a commit, every participating server has applied it.
-pub const ACKNOWLEDGED: &str = "acknowledged";
+pub(crate) const ACKNOWLEDGED: &str = "acknowledged";
 /// Property: clients are told the outcomes of their own requests, in order. Checked only for Paxos
 /// Commit and two-phase commit, and only without concurrent transactions.
-pub const ANSWERED: &str = "answered";
+pub(crate) const ANSWERED: &str = "answered";
 
 /// Property: a grid takes over only those songs of another that the other has not deleted or
 /// replaced, and a merge undoes no change that either commits afterwards.
@@ -202,7 +202,7 @@ impl Judge {
     /// or `None` if servers do not decide by majority; `pipelined` is whether transactions may run
     /// concurrently.
     #[must_use]
-    pub fn new(plan: &Plan, faults: Option<u32>, pipelined: bool) -> Self {
+    pub(crate) fn new(plan: &Plan, faults: Option<u32>, pipelined: bool) -> Self {
         let mut sometimes = Sometimes::new();
         for name in [
             "aborted",
@@ -266,7 +266,7 @@ impl Judge {
     }
 
     /// Takes the coverage counters, which say how often each interesting case occurred in the run.
-    pub fn sometimes(&mut self) -> Sometimes {
+    pub(crate) fn sometimes(&mut self) -> Sometimes {
         core::mem::take(&mut self.sometimes)
     }
 

@@ -20,10 +20,7 @@ mod taint;
 mod up_sets;
 
 pub use chatroom_commit::Defect;
-pub use checker::{
-    ACKNOWLEDGED, AGREEMENT, ANSWERED, DURABILITY, ISOLATION, Judge, LAST_TO_FAIL, NON_TRIVIALITY,
-    REVERSAL, Replica, SPLIT, TERMINATION, VALIDITY,
-};
+pub use checker::{AGREEMENT, Judge, Replica, SPLIT, VALIDITY};
 pub use explored::Explored;
 
 use crate::monitor::CommitDecoder;

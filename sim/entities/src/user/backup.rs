@@ -101,7 +101,7 @@ impl Backup {
     /// Returns the number of its entities.
     #[must_use]
     #[expect(clippy::len_without_is_empty, reason = "it is never empty")]
-    pub const fn len(&self) -> usize {
+    pub(crate) const fn len(&self) -> usize {
         self.count
     }
 
@@ -119,14 +119,6 @@ impl Backup {
     #[must_use]
     pub fn suspect_count(&self) -> usize {
         self.suspects().len()
-    }
-
-    /// Returns sentences about what the survey has noticed, and what these seeds leave out.
-    #[must_use]
-    pub fn warnings(&self, seeds: Range<u64>) -> Vec<String> {
-        let mut summary = Summary::default();
-        self.add_findings(seeds, &mut summary);
-        summary.warnings()
     }
 
     /// Adds [those sentences](Self::warnings) to a summary, each as a warning or as a note.

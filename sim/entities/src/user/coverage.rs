@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// What a worker reports of the application's declarations.
 #[derive(Clone, Debug, Default)]
-pub struct Coverage {
+pub(crate) struct Coverage {
     /// The name of each declared invariant, and how often it was evaluated.
     pub invariants: Vec<(String, u64)>,
     /// Sentences about what may be wrong, each of which may end in its name in brackets.

@@ -240,7 +240,7 @@ impl Agent for Ledger {
 /// `hosts` servers. `variant` seeds whether agents are replicated, durable or sharded, and which
 /// servers they may run on.
 #[must_use]
-pub fn chain(variant: u64, hosts: u16) -> Composition {
+pub(crate) fn chain(variant: u64, hosts: u16) -> Composition {
     let choice = Choice::seed(variant).on("composition");
     let hosts = u32::from(hosts);
     let agent = |name: &str, kind: &str| {
@@ -296,7 +296,7 @@ pub fn chain(variant: u64, hosts: u16) -> Composition {
 /// Returns version `number` of a configuration of [`chain`] that operators change at runtime. The
 /// servers start with version 0. Later versions move, reshard, upgrade or remove agents.
 #[must_use]
-pub fn changed_chain(variant: u64, hosts: u16, number: u64) -> Composition {
+pub(crate) fn changed_chain(variant: u64, hosts: u16, number: u64) -> Composition {
     let choice = Choice::seed(variant).on("change").at(number);
     let other = chain(variant + number, hosts);
     let mut chain = chain(variant, hosts);

@@ -28,7 +28,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Property: while a replica group has no fault, messages sent to it arrive, its timers fire, and
 /// its clients get replies.
-pub const PROGRESS: &str = "progress";
+pub(crate) const PROGRESS: &str = "progress";
 /// Property: no server queues more for a peer than its limit, which would close their link.
 const BOUNDED: &str = "bounded";
 /// The properties that the reference model checks.

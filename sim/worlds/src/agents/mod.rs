@@ -63,9 +63,11 @@ mod servers;
 mod writes;
 
 pub use backups::WithBackups;
-pub use chain::{chain, changed_chain, shop};
+pub use chain::shop;
+pub(crate) use chain::{chain, changed_chain};
 pub use chatroom_agents::injected_bugs::Flaw;
-pub use checker::{Judge, PROGRESS};
+pub use checker::Judge;
+pub(crate) use checker::PROGRESS;
 
 use chatroom_agents::injected_bugs::{Flawed, Options};
 use chatroom_agents::reasons::replay_refused;

@@ -13,7 +13,7 @@ macro_rules! cases {
         /// The cases of a fault profile (a selection of kinds of faults) that must occur in a sweep
         /// of [`SEEDS_FOR_ALL_CASES`](chatroom_sim::sweep::SEEDS_FOR_ALL_CASES) seeds.
         #[must_use]
-        pub fn expected(profile: Profile) -> Vec<&'static str> {
+        pub(crate) fn expected(profile: Profile) -> Vec<&'static str> {
             let mut names = Vec::new();
             $(if [$(Profile::$profile),*].contains(&profile) {
                 names.push($name);

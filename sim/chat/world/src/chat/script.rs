@@ -225,14 +225,6 @@ pub fn run(script: &[u8], seed: u64) -> Printed {
     diagnose(script, seed).0
 }
 
-/// Runs a script as [`run()`] does, and also returns the line of the script that caused each line
-/// of the errors, from 1.
-#[must_use]
-pub fn check(script: &[u8], seed: u64) -> (Printed, Vec<usize>) {
-    let (printed, errors) = diagnose(script, seed);
-    (printed, errors.iter().map(|error| error.line).collect())
-}
-
 /// Runs a script as [`run()`] does, and also returns the cause of each line of the errors.
 #[must_use]
 pub fn diagnose(script: &[u8], seed: u64) -> (Printed, Vec<ScriptError>) {

@@ -192,7 +192,7 @@ impl Setup {
 
     /// Writes the setup into a plan's notes, except for default values. The profile is always
     /// written.
-    pub fn write(&self, plan: &mut Plan) {
+    pub(crate) fn write(&self, plan: &mut Plan) {
         let usual = Limits::default();
         let mut note = |key: &str, value: u64, usual: u64| {
             if value != usual {
@@ -220,7 +220,7 @@ impl Setup {
 
     /// Returns whether a server sends no `hello`.
     #[must_use]
-    pub const fn omits_hello(&self, host: Host) -> bool {
+    pub(crate) const fn omits_hello(&self, host: Host) -> bool {
         self.no_hello >> (host.0 % 64) & 1 == 1
     }
 

@@ -27,7 +27,7 @@ impl Summary {
 
     /// Returns sentences that are worth knowing, and leave the verdict as it is.
     #[must_use]
-    pub fn notes(&self) -> Vec<String> {
+    pub(crate) fn notes(&self) -> Vec<String> {
         let mut notes = Vec::new();
         let coverage = self.coverage.as_ref();
         if coverage.is_some_and(|coverage| coverage.invariants.is_empty()) {

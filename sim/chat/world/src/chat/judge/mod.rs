@@ -45,18 +45,18 @@ use state::{Handles, IncarnationState, Link, host_of};
 use std::collections::BTreeMap;
 
 /// How long a dead or silent peer may be considered alive after its last byte.
-pub const DETECTION_LIMIT: Duration = Duration::from_millis(1000);
+pub(crate) const DETECTION_LIMIT: Duration = Duration::from_millis(1000);
 /// How long two servers that can reach each other may take to report each other as up.
-pub const RECONNECT_LIMIT: Duration = Duration::from_millis(1000);
+pub(crate) const RECONNECT_LIMIT: Duration = Duration::from_millis(1000);
 /// How long after a fault a link may still be lost because of it: by a silence that began with the
 /// fault, or by a failed greeting.
-pub const AFTERMATH: Duration = Duration::from_millis(2000);
+pub(crate) const AFTERMATH: Duration = Duration::from_millis(2000);
 /// How long a delivery or a reply may take without faults. One that has been pending for longer at
 /// the end of a run is a violation.
-pub const SETTLED: Duration = Duration::from_millis(1000);
+pub(crate) const SETTLED: Duration = Duration::from_millis(1000);
 /// How long a session on which messages are due may receive nothing, if there is no fault between
 /// its two servers.
-pub const STALL: Duration = Duration::from_millis(300);
+pub(crate) const STALL: Duration = Duration::from_millis(300);
 /// The interval at which timing properties are checked, besides at every event that concerns them.
 const SCAN: Duration = Duration::from_millis(20);
 
@@ -162,7 +162,7 @@ impl Judge {
     /// Returns the coverage counters, which say how often each interesting case occurred in the
     /// run.
     #[must_use]
-    pub fn into_sometimes(self) -> Sometimes {
+    pub(crate) fn into_sometimes(self) -> Sometimes {
         self.sometimes
     }
 
