@@ -28,5 +28,6 @@ mod wire;
 pub use command::{Command, CrashPoint};
 pub use event::ChainEvent;
 pub use playlist::Update;
+pub use replica::{Body, Configuration, Message, OutOfOrder, Replica};
 pub use rules::{Broken, Defect, Rules, Sound};
 pub use server::{Chain, Options};

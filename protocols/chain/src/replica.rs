@@ -14,7 +14,7 @@ use core::ops::Range;
 /// front of the head. The others keep their order. The chain stays available as long as its tail
 /// has [the whole history](Replica::is_complete).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Configuration {
+pub struct Configuration {
     /// The configuration's number: at least 1, and higher than that of every earlier one.
     pub number: u64,
     /// The ids of the replicas, from the head to the tail.
@@ -23,7 +23,7 @@ pub(crate) struct Configuration {
 
 /// A message between two neighbours.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Message<U> {
+pub struct Message<U> {
     /// The [number](Configuration::number) of the sender's configuration.
     pub configuration: u64,
     /// The content of the message.
@@ -32,7 +32,7 @@ pub(crate) struct Message<U> {
 
 /// The content of a [`Message`]. Updates have sequence numbers that start at 0.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Body<U> {
+pub enum Body<U> {
     /// To the successor: the sequence number and content of the next update.
     Update(usize, U),
     /// To the predecessor: an acknowledgement. The first one after a reconfiguration or reconnect
@@ -52,7 +52,7 @@ pub(crate) enum Body<U> {
 /// The error for a neighbour's message that is out of sequence. The caller should close the link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub(crate) struct OutOfOrder;
+pub struct OutOfOrder;
 
 impl fmt::Display for OutOfOrder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -116,7 +116,7 @@ struct Downstream {
 /// assert_eq!(replicas[1].stable(), ["old", "new"]);
 /// ```
 #[derive(Clone, Debug, Hash)]
-pub(crate) struct Replica<U, R = Sound> {
+pub struct Replica<U, R = Sound> {
     id: u32,
     rules: R,
     history: Vec<U>,
@@ -140,7 +140,7 @@ pub(crate) struct Replica<U, R = Sound> {
 impl<U: Clone, R: Rules> Replica<U, R> {
     /// Creates a replica that is to join a chain, from which it copies the history.
     #[must_use]
-    pub(crate) fn new(id: u32) -> Self {
+    pub fn new(id: u32) -> Self {
         Self {
             id,
             rules: R::default(),
@@ -160,7 +160,7 @@ impl<U: Clone, R: Rules> Replica<U, R> {
 
     /// Creates the first replica of a new chain, which must be the tail of its first configuration.
     #[must_use]
-    pub(crate) fn with_history(id: u32, history: Vec<U>) -> Self {
+    pub fn with_history(id: u32, history: Vec<U>) -> Self {
         Self {
             acknowledged: history.len(),
             history,
@@ -175,59 +175,59 @@ impl<U: Clone, R: Rules> Replica<U, R> {
 
     /// Returns all of this replica's updates in order, including those that are not stable yet.
     #[must_use]
-    pub(crate) fn history(&self) -> &[U] {
+    pub fn history(&self) -> &[U] {
         &self.history
     }
 
     /// Returns the stable prefix of the history: the updates that the tail is known to have.
     #[must_use]
-    pub(crate) fn stable(&self) -> &[U] {
+    pub fn stable(&self) -> &[U] {
         &self.history[..self.acknowledged.min(self.history.len())]
     }
 
     /// Returns the updates that the tail has not acknowledged yet, which the paper calls the sent
     /// list.
     #[must_use]
-    pub(crate) fn sent(&self) -> &[U] {
+    pub fn sent(&self) -> &[U] {
         &self.history[self.stable().len()..]
     }
 
     /// Returns the id of the next replica towards the tail, if there is one.
     #[must_use]
-    pub(crate) const fn successor(&self) -> Option<u32> {
+    pub const fn successor(&self) -> Option<u32> {
         self.successor
     }
 
     /// Returns whether this replica has copied the whole history, so that the chain could continue
     /// with it alone.
     #[must_use]
-    pub(crate) const fn is_complete(&self) -> bool {
+    pub const fn is_complete(&self) -> bool {
         self.is_complete
     }
 
     /// Returns whether the chain from here to the tail is repaired in its latest configuration.
     #[must_use]
-    pub(crate) const fn is_ready(&self) -> bool {
+    pub const fn is_ready(&self) -> bool {
         self.is_ready
     }
 
     /// Returns whether this replica is the head of a fully repaired chain, and so accepts updates.
     #[must_use]
-    pub(crate) const fn takes_updates(&self) -> bool {
+    pub const fn takes_updates(&self) -> bool {
         self.is_ready && self.predecessor.is_none()
     }
 
     /// Returns whether this replica is the tail and has the whole history, so that it may answer
     /// queries.
     #[must_use]
-    pub(crate) fn answers_queries(&self) -> bool {
+    pub fn answers_queries(&self) -> bool {
         self.is_ready && (self.successor.is_none() || self.rules.breaks(Defect::QueriesAnywhere))
     }
 
     /// Adopts a configuration, unless it is not newer than the current one. Configurations may be
     /// skipped. One that omits this replica removes it permanently: its id can rejoin only as a
     /// [new](Self::new) replica.
-    pub(crate) fn configure(&mut self, configuration: &Configuration) {
+    pub fn configure(&mut self, configuration: &Configuration) {
         if configuration.number <= self.configuration || self.is_removed {
             return;
         }
@@ -250,7 +250,7 @@ impl<U: Clone, R: Rules> Replica<U, R> {
 
     /// Resynchronises with `peer` after a reconnect, since messages may have been lost. Call it on
     /// both ends before any message is exchanged on the new link.
-    pub(crate) fn relinked(&mut self, peer: u32) {
+    pub fn relinked(&mut self, peer: u32) {
         self.forget(peer);
         if self.predecessor == Some(peer) {
             self.upstream = Upstream::default();
@@ -270,7 +270,7 @@ impl<U: Clone, R: Rules> Replica<U, R> {
     ///
     /// # Errors
     /// Returns the update unless this replica [takes updates](Self::takes_updates).
-    pub(crate) fn append(&mut self, update: U) -> Result<usize, U> {
+    pub fn append(&mut self, update: U) -> Result<usize, U> {
         if !self.takes_updates() {
             return Err(update);
         }
@@ -290,7 +290,7 @@ impl<U: Clone, R: Rules> Replica<U, R> {
     /// # Errors
     /// [`OutOfOrder`] if the message is out of sequence, which no correct neighbour causes. The
     /// message then has no effect.
-    pub(crate) fn receive(&mut self, from: u32, message: Message<U>) -> Result<(), OutOfOrder> {
+    pub fn receive(&mut self, from: u32, message: Message<U>) -> Result<(), OutOfOrder> {
         if message.configuration > self.configuration && matches!(message.body, Body::Ack { .. }) {
             self.early.insert(from, message);
             return Ok(());
@@ -349,7 +349,7 @@ impl<U: Clone, R: Rules> Replica<U, R> {
 
     /// Returns the receiver's id and the next message to send. Messages are built on demand, so
     /// none queue up here while the caller applies backpressure.
-    pub(crate) fn poll(&mut self) -> Option<(u32, Message<U>)> {
+    pub fn poll(&mut self) -> Option<(u32, Message<U>)> {
         let (to, body) = self.poll_successor().or_else(|| self.poll_predecessor())?;
         let configuration = self.configuration;
         Some((
