@@ -169,7 +169,7 @@ class Tiers(unittest.TestCase):
     def test_a_word_builds_only_what_its_suites_need(self):
         for words, expected in {
             "runner/": [],
-            "core/suite sim/suite chatroom_chat": ["chatroom-chat lib", "chatroom-core chatroom-sim test=suite"],
+            "core/suite sim/suite chatroom_commit": ["chatroom-commit lib", "chatroom-core chatroom-sim test=suite"],
             "operations/tls": ["chatroom test=operations"],
             "commands/raft": ["chatroom examples", "chatroom test=commands"],
             "entities/rust": ["chatroom-entity examples", "chatroom bin=chatroom"],
@@ -185,7 +185,8 @@ class Tiers(unittest.TestCase):
     def test_a_suite_that_runs_an_example_is_listed(self):
         for path in [*cargo.ROOT.glob("tests/*/*.rs"), *cargo.ROOT.glob("tests/*/test_*.py")]:
             if re.search(r'\brust_example\(|with_file_name\("examples', path.read_text(encoding="utf-8")):
-                self.assertIn(f"{path.parent.name}/{path.stem.removeprefix('test_')}", suites.RUN_EXAMPLES)
+                names = {path.parent.name, f"{path.parent.name}/{path.stem.removeprefix('test_')}"}
+                self.assertTrue(names & set(suites.RUN_EXAMPLES), path)
 
     def test_the_core_runs_whole_suites_without_the_whole_program(self):
         chosen = {suite.name: suite for suite in suites.choose(self.suites, Tier.CORE, [])}
