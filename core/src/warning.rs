@@ -87,8 +87,8 @@ impl fmt::Display for Warning {
             } => write!(
                 f,
                 "peer {peer} is refused, because it has version {version} of the protocol {word:?} and \
-                 this server needs at least version {oldest}: stop that peer, and start it with this \
-                 server's release"
+                 this server needs at least version {oldest}: stop all servers, and start them with \
+                 this server's release"
             ),
             Self::NoService { peer, service } => {
                 write!(f, "peer {peer} does not run the service {service}")

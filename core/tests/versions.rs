@@ -191,7 +191,7 @@ fn an_outdated_peer_is_refused_with_one_warning_until_it_is_upgraded() {
         let mut server = demanding();
         let expected = format!(
             "peer 2 is refused, because it has version {version} of the protocol \"say\" and this \
-             server needs at least version 6: stop that peer, and start it with this server's release"
+             server needs at least version 6: stop all servers, and start them with this server's release"
         );
         for _ in 0..3 {
             assert!(!is_served(&mut server, hello));

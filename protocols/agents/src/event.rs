@@ -136,12 +136,6 @@ pub enum AgentsEvent {
         /// The message.
         observed: Observed,
     },
-    /// This server refuses a peer whose release is too old, and treats it as down.
-    #[non_exhaustive]
-    EarlierRelease {
-        /// The peer.
-        peer: u32,
-    },
     /// Something about an agent needs the attention of its developer or operator. The agent keeps
     /// running.
     #[non_exhaustive]
@@ -217,7 +211,6 @@ impl Event for AgentsEvent {
             Self::Table(_) | Self::Receiving { .. } | Self::Tunnel { .. } => Level::Info,
             Self::Lost { .. }
             | Self::Outdated
-            | Self::EarlierRelease { .. }
             | Self::Warning { .. }
             | Self::Stopped { .. }
             | Self::Unreadable { .. }
@@ -232,7 +225,6 @@ impl Event for AgentsEvent {
             Self::Leading { .. } => ("leading", None),
             Self::Lost { .. } => ("lost", None),
             Self::Table(_) => ("table", None),
-            Self::EarlierRelease { peer } => ("earlier_release", Some(*peer)),
             Self::Warning { .. } => ("agent_warning", None),
             Self::Stopped { .. } => ("agent_stopped", None),
             Self::Outdated => ("outdated", None),
@@ -269,10 +261,6 @@ impl fmt::Display for AgentsEvent {
                 };
                 write!(f, "version {} of the table of agents: {stage}", table.version)
             }
-            Self::EarlierRelease { peer } => write!(
-                f,
-                "server {peer} is refused: its release is too old to run beside this one. Stop all servers, and start them with this release"
-            ),
             Self::Warning { agent, text } => write!(f, "agent {agent}: {text}"),
             Self::Stopped { agent, shard, reason } => {
                 write!(f, "agent {agent}, shard {shard}, has stopped on this server: {reason}")

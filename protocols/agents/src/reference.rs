@@ -464,7 +464,6 @@ impl Reference {
             }
             AgentsEvent::Leading { .. }
             | AgentsEvent::Outdated
-            | AgentsEvent::EarlierRelease { .. }
             | AgentsEvent::Warning { .. }
             | AgentsEvent::Panicked { .. }
             | AgentsEvent::Receiving { .. }

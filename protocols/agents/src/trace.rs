@@ -137,7 +137,6 @@ impl AgentsEvent {
             Self::Leading { .. }
             | Self::Lost { .. }
             | Self::Outdated
-            | Self::EarlierRelease { .. }
             | Self::Warning { .. }
             | Self::Stopped { .. }
             | Self::Panicked { .. }

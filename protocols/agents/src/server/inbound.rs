@@ -5,7 +5,7 @@ use super::clients::EXTRA_ANSWER;
 use super::{Agents, balance};
 use crate::codec::Read;
 use crate::envelope::Content;
-use crate::event::{AgentsEvent, Cx};
+use crate::event::Cx;
 use crate::frame::Item;
 use crate::keys::GroupId;
 use crate::message::Endpoint;
@@ -25,12 +25,8 @@ impl Agents {
         mut frame: &[u8],
     ) -> Option<()> {
         let version = self.peers.version_of(cx, peer);
-        if version < Self::VERSION {
-            // The link stays open, or the peer would reconnect and be reported again and again.
-            if self.peers[peer].is_up {
-                self.end_session(cx, peer);
-                cx.emit(AgentsEvent::EarlierRelease { peer });
-            }
+        // The node refuses such a peer's link, but does not see it at the end of a tunnel.
+        if version < Self::OLDEST_VERSION {
             return Some(());
         }
         // A later release puts what it adds at the end of a frame.

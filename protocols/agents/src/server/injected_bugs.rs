@@ -472,6 +472,7 @@ fn recount(state: &mut State) {
 impl Protocol for Flawed {
     const WORD: &'static str = Agents::WORD;
     const VERSION: u32 = Agents::VERSION;
+    const OLDEST_VERSION: u32 = Agents::OLDEST_VERSION;
     const BYTES: bool = true;
     const RESIZES: bool = Agents::RESIZES;
     const MIXES_SIZES: bool = Agents::MIXES_SIZES;

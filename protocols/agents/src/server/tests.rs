@@ -86,8 +86,6 @@ struct Grid {
     /// The directions in which links carry nothing, as (sender, receiver).
     cuts: Vec<(u32, u32)>,
     warnings: Vec<String>,
-    /// The peers that were refused for their release, as (server, peer).
-    refused: Vec<(u32, u32)>,
     /// How many snapshots of the agent `store` were installed.
     restored: usize,
 }
@@ -195,10 +193,6 @@ impl Grid {
             })) = action
             {
                 self.restored += usize::from(&*agent == "store");
-            } else if let Action::Event(NodeEvent::Protocol(AgentsEvent::EarlierRelease { peer })) =
-                action
-            {
-                self.refused.push((id, peer));
             }
         }
     }

@@ -4,6 +4,7 @@ use super::{Grid, spec};
 use crate::AgentSpec;
 use crate::frame::VERSION;
 use alloc::format;
+use chatroom_core::Warning;
 use chatroom_replica::framing::push_frame;
 
 /// Lowers the version of the messages in a hello, if these bytes have one.
@@ -55,8 +56,12 @@ fn a_peer_with_older_messages_is_refused_once_and_joins_when_it_is_upgraded() {
     grid.outdated = Some(2);
     grid.start(2);
     grid.run(20_000);
-    grid.refused.sort_unstable();
-    assert_eq!(grid.refused, [(0, 2), (1, 2)]);
+    let refusals = |grid: &Grid| {
+        let warnings = [0, 1].iter().flat_map(|id| grid.nodes[id].warnings());
+        let is_refusal = |warning: &_| matches!(warning, Warning::OutdatedPeer { peer: 2, .. });
+        warnings.filter(is_refusal).count()
+    };
+    assert_eq!(refusals(&grid), 2);
     assert_eq!(grid.ask(0, "put a 1\n", 2_000), ["ok"]);
     assert!(grid.nodes[&2].unready().is_some());
 
@@ -65,5 +70,5 @@ fn a_peer_with_older_messages_is_refused_once_and_joins_when_it_is_upgraded() {
     grid.start(2);
     grid.run(2_000);
     assert_eq!(grid.ask(2, "get a\n", 500), ["value 1"]);
-    assert_eq!(grid.refused.len(), 2);
+    assert_eq!(refusals(&grid), 0);
 }
