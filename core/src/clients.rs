@@ -601,7 +601,7 @@ impl Clients {
         let (code, space, reason) = if wants_error_codes {
             (code.name(), " ", reason)
         } else {
-            ("", "", Cause::split(reason).0)
+            ("", "", Cause::sentence(code, reason))
         };
         // The reason may quote the client's input, and must remain a single line.
         let reason = reason.replace('\n', " ");

@@ -76,7 +76,21 @@ pub enum Cause {
 }
 
 impl Cause {
-    const ALL: [Self; 3] = [Self::LowDisk, Self::NoSession, Self::QueryRetried];
+    /// Returns the cause that an error with this code may have. With another code, the same words
+    /// belong to the sentence, which may be a user's.
+    #[must_use]
+    pub const fn of(code: ErrorCode) -> Option<Self> {
+        match code {
+            ErrorCode::Full => Some(Self::LowDisk),
+            ErrorCode::Expired => Some(Self::NoSession),
+            ErrorCode::Invalid
+            | ErrorCode::TooLong
+            | ErrorCode::Forbidden
+            | ErrorCode::Unavailable
+            | ErrorCode::Uncertain
+            | ErrorCode::Rejected => None,
+        }
+    }
 
     const fn suffix(self) -> &'static str {
         match self {
@@ -92,11 +106,16 @@ impl Cause {
         [sentence, self.suffix()].concat()
     }
 
-    /// Splits a reason into its sentence and its cause, if it has one.
+    /// Returns the sentence of a reason that ends with this cause.
     #[must_use]
-    pub fn split(reason: &str) -> (&str, Option<Self>) {
-        let split = |cause: Self| Some((reason.strip_suffix(cause.suffix())?, Some(cause)));
-        let found = Self::ALL.into_iter().find_map(split);
-        found.unwrap_or((reason, None))
+    pub fn strip_from(self, reason: &str) -> Option<&str> {
+        reason.strip_suffix(self.suffix())
+    }
+
+    /// Returns the sentence of an error's reason, whether or not it has a cause.
+    #[must_use]
+    pub fn sentence(code: ErrorCode, reason: &str) -> &str {
+        let sentence = Self::of(code).and_then(|cause| cause.strip_from(reason));
+        sentence.unwrap_or(reason)
     }
 }

@@ -13,12 +13,11 @@ const SENTENCES_OF_0_1_6: [(&str, Cause); 3] = [
     (": use session to open a new one;", Cause::NoSession),
 ];
 
-/// Splits the reason in an error reply into its sentence and its cause.
-pub(crate) fn split_cause(reason: &str) -> (&str, Option<Cause>) {
-    let (sentence, cause) = Cause::split(reason);
-    let mut known = SENTENCES_OF_0_1_6.into_iter();
-    let implied = || known.find_map(|(words, cause)| sentence.contains(words).then_some(cause));
-    (sentence, cause.or_else(implied))
+/// Returns the sentence of the reason in an error reply, if the error has this cause.
+pub(crate) fn sentence_with(cause: Cause, reason: &str) -> Option<&str> {
+    let mut known = SENTENCES_OF_0_1_6.iter();
+    let is_implied = known.any(|(words, implied)| *implied == cause && reason.contains(words));
+    cause.strip_from(reason).or(is_implied.then_some(reason))
 }
 
 /// Why a call failed. The call had no effect, unless the code is [`ErrorCode::Uncertain`], or an
@@ -46,10 +45,11 @@ impl Error {
     /// Parses what follows `error` in a reply. An agent's own reply need not have a code.
     pub(crate) fn parse(text: &str) -> Self {
         let (code, reason) = ErrorCode::split(text).unwrap_or((ErrorCode::Rejected, text));
-        let (sentence, cause) = split_cause(reason);
+        let cause = Cause::of(code);
+        let sentence = cause.and_then(|cause| sentence_with(cause, reason));
         Self {
-            cause,
-            ..Self::new(code, sentence)
+            cause: sentence.and(cause),
+            ..Self::new(code, sentence.unwrap_or(reason))
         }
     }
 
@@ -67,7 +67,7 @@ impl Error {
 
     /// Returns whether the servers no longer have the request's session.
     pub(crate) fn is_session_lost(&self) -> bool {
-        self.code == ErrorCode::Expired && self.cause == Some(Cause::NoSession)
+        self.cause == Some(Cause::NoSession)
     }
 
     /// Returns whether each server decides on this error by itself, so that another server may have
@@ -82,7 +82,7 @@ impl Error {
     /// Returns whether a server has refused for lack of disk space, without asking the log. The quota
     /// has the same code.
     pub(crate) fn is_low_disk(&self) -> bool {
-        self.code == ErrorCode::Full && self.cause == Some(Cause::LowDisk)
+        self.cause == Some(Cause::LowDisk)
     }
 
     /// Returns whether another attempt may succeed.
@@ -111,3 +111,26 @@ impl fmt::Display for Error {
 }
 
 impl std::error::Error for Error {}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_its_own_code_has_a_cause() {
+        for code in ["full", "expired", "rejected", "invalid"] {
+            for (cause, owner) in [(Cause::LowDisk, "full"), (Cause::NoSession, "expired")] {
+                let reason = cause.append_to("no item named");
+                let error = Error::parse(&format!("{code} {reason}"));
+                if code == owner {
+                    assert_eq!(
+                        (&*error.message, error.cause),
+                        ("no item named", Some(cause))
+                    );
+                } else {
+                    assert_eq!((error.message, error.cause), (reason, None));
+                }
+            }
+        }
+    }
+}

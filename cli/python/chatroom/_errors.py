@@ -77,21 +77,17 @@ TRANSIENT = (UnavailableError, UncertainError)
 _BY_CODE = {kind.code: kind for kind in Error.__subclasses__()}
 # Servers of 0.1.6 name no causes, so their sentences stand for them. Nothing else in the client reads an error's text.
 _SENTENCES_OF_0_1_6 = {
-    "the query is retried: ": Cause.QUERY_RETRIED,
-    "the servers are low on disk space": Cause.LOW_DISK,
-    ": use session to open a new one;": Cause.NO_SESSION,
+    Cause.QUERY_RETRIED: "the query is retried: ",
+    Cause.LOW_DISK: "the servers are low on disk space",
+    Cause.NO_SESSION: ": use session to open a new one;",
 }
 
 
-def split_cause(reason: str) -> tuple[str, Cause | None]:
-    """Splits the reason in an error reply into its sentence and its cause."""
-    for cause in Cause:
-        if reason.endswith(cause.value):
-            return reason.removesuffix(cause.value), cause
-    for words, cause in _SENTENCES_OF_0_1_6.items():
-        if words in reason:
-            return reason, cause
-    return reason, None
+def sentence_with(cause: Cause, reason: str) -> str | None:
+    """Returns the sentence of the reason in an error reply, if the error has this cause."""
+    if reason.endswith(cause.value):
+        return reason.removesuffix(cause.value)
+    return reason if _SENTENCES_OF_0_1_6[cause] in reason else None
 
 
 def parse(text: str) -> Error:
@@ -99,7 +95,11 @@ def parse(text: str) -> Error:
     code, _, reason = text.partition(" ")
     if code not in _BY_CODE:
         return RejectedError(text)
-    sentence, cause = split_cause(reason)
+    # With another code, the words of a cause belong to the sentence, which may be a user's.
+    cause = {"full": Cause.LOW_DISK, "expired": Cause.NO_SESSION}.get(code)
+    sentence = sentence_with(cause, reason) if cause else None
+    if sentence is None:
+        return _BY_CODE[code](reason)
     error = _BY_CODE[code](sentence)
     error._cause = cause
     return error
@@ -107,7 +107,7 @@ def parse(text: str) -> Error:
 
 def is_low_disk(error: Error) -> bool:
     """Whether a server has refused for lack of disk space, without asking the log. The quota has the same code."""
-    return isinstance(error, FullError) and error._cause is Cause.LOW_DISK
+    return error._cause is Cause.LOW_DISK
 
 
 def is_session_lost(error: ExpiredError) -> bool:

@@ -115,6 +115,12 @@ class Dialogues:
             with self.subTest(dialogue.partition("\n")[0]), timeout:
                 repeat_if_stalled(functools.partial(self.play, dialogue))
 
+    def test_only_its_own_code_has_a_cause(self):
+        for code in "full", "expired", "rejected", "invalid":
+            for cause, owner in ("[low-disk]", "full"), ("[no-session]", "expired"):
+                error = chatroom._errors.parse(f"{code} no item named {cause}")
+                self.assertEqual(cause in str(error), code != owner, error)
+
     def test_wrong_arguments_are_named(self):
         for wrong in ["", "host", ":1", "a:0", "a:65536", "::1", "http://a:1", "a..b:1"]:
             with self.assertRaises(chatroom.InvalidError) as caught:

@@ -15,7 +15,7 @@ use super::reply::take_frame;
 use super::request::{Kind, Request};
 use super::{Code, Error};
 use crate::connection::check_version;
-use crate::error::split_cause;
+use crate::error::sentence_with;
 use crate::socket::Socket;
 use crate::{Config, Tls};
 use chatroom_core::Cause;
@@ -48,7 +48,7 @@ const SWITCH_INTERVAL: Duration = Duration::from_secs(1);
 const HEALTH_INTERVAL: Duration = Duration::from_secs(5);
 const HEALTH_TAG: &str = "health";
 /// The protocol's greeting, and a request for the server's version.
-const GREETING_FRAMES: &[u8] = b"5-codes6-status14-@grid entities";
+pub const GREETING_FRAMES: &[u8] = b"5-codes6-status14-@grid entities";
 
 /// Returns how long before a request's timeout `limit` expires to call [`Session::stop_retries`].
 #[must_use]
@@ -471,9 +471,9 @@ impl<W> Session<W> {
         };
         let Some(code) = Code::from_protocol(code) else {
             // The call is pending at this server.
-            let (sentence, cause) = split_cause(reason);
-            open.is_in_doubt |= cause != Some(Cause::QueryRetried);
-            open.reason = Some(sentence.into());
+            let retried = sentence_with(Cause::QueryRetried, reason);
+            open.is_in_doubt |= retried.is_none();
+            open.reason = Some(retried.unwrap_or(reason).into());
             if !open.is_ending {
                 link.ready.insert(tag);
             }

@@ -14,7 +14,7 @@ from time import monotonic
 from typing import Any, NamedTuple
 
 from .._connection import Connection
-from .._errors import Cause, Error, RejectedError, UnavailableError, UncertainError, split_cause
+from .._errors import Cause, Error, RejectedError, UnavailableError, UncertainError, sentence_with
 from .._link import Call, Core, Link, Repeat
 from .._request import Kind, Request
 from .._steps import Driver, Steps
@@ -280,10 +280,10 @@ class Calls(Core):
         elif reply.code == protocol.PENDING and not request.message.waits:
             request.finish(UncertainError(f"no result yet: {reply.body}".removesuffix(": ")))
         elif reply.code == protocol.PENDING:
-            sentence, cause = split_cause(reply.body)
-            if cause is Cause.QUERY_RETRIED:
+            retried = sentence_with(Cause.QUERY_RETRIED, reply.body)
+            if retried is not None:
                 request.doubts -= 1
-            request.awaited, request.hindrance = None, sentence
+            request.awaited, request.hindrance = None, retried or reply.body
         elif reply.code == UnavailableError.code and request.is_ending:
             request.doubts -= 1
         elif reply.code in (UnavailableError.code, UncertainError.code):

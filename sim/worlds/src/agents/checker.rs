@@ -105,8 +105,8 @@ struct Announced {
 
 /// Returns an error reply as its agent wrote it, before the server added a code and a cause.
 fn without_code(line: &[u8]) -> Option<Vec<u8>> {
-    let (_, reason) = ErrorCode::split(str::from_utf8(line).ok()?.strip_prefix("error ")?)?;
-    let (sentence, _) = chatroom_core::Cause::split(reason);
+    let (code, reason) = ErrorCode::split(str::from_utf8(line).ok()?.strip_prefix("error ")?)?;
+    let sentence = chatroom_core::Cause::sentence(code, reason);
     Some(format!("error {sentence}").into())
 }
 
