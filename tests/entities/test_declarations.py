@@ -117,7 +117,7 @@ class Command(Project):
             #!{sys.executable}
             import socket
             link = socket.socket(fileno=0).makefile("rw")
-            print("hello\\t1\\tT", file=link, flush=True)
+            print("manifest\\t{{}}\\nhello\\t1\\tT", file=link, flush=True)
             calls = 'calls\\t[{{"type":"T","key":"k","handler":"h","arguments":{{}}}}]'
             while line := link.readline():
                 verb, first = line.split("\\t")[:2]

@@ -31,15 +31,12 @@ HELLO = b"hello\t1\tCounter\n"
 
 
 def answer_as_old_server(listener: socket.socket) -> None:
-    """Greets one supervisor, and knows none of its requests."""
+    """Answers the greeting of one supervisor or client."""
     connection, _ = listener.accept()
-    with connection, connection.makefile("rb") as frames:
-        for _ in range(3):
-            length = b"".join(iter(lambda: frames.read(1) or b"-", b"-"))
-            word, *fields = frames.read(int(length)).split(b"\t")
-            reply = fields[0] + b"\tinvalid\tunknown request" if fields else word.removeprefix(b"@grid ")
+    with connection, connection.makefile("rb") as requests:
+        for reply in b"codes", b"status id=0 servers=1 version=0.1.5", b"entities":
             connection.sendall(b"%d-%s" % (len(reply), reply))
-        frames.read()
+        requests.read()
 
 
 class TooOld(unittest.TestCase):
@@ -77,3 +74,15 @@ class TooOld(unittest.TestCase):
             threading.Thread(target=answer_as_old_server, args=[listener], daemon=True).start()
             result = self.app.chatroom("run", self.app.file, "--grid", grid.file, "--id", "0")
         self.assert_refused(result, "is too old for this supervisor")
+
+    def test_a_backup_goes_on_to_the_next_server(self) -> None:
+        grid = Servers(1)
+        self.addCleanup(grid.close)
+        grid.write(tail='[agent.house]\ntype = "kv"\n')
+        grid.start(0, "--state", ".", "--log", "error")
+        grid.await_ready()
+        with socket.create_server((grid.host, 0)) as listener:
+            threading.Thread(target=answer_as_old_server, args=[listener], daemon=True).start()
+            old = "{}:{}".format(*listener.getsockname())
+            result = self.app.chatroom("backup", "house.backup", "--server", f"{old},{grid.addresses[0]}")
+        self.assertEqual(result.returncode, 0, result.stderr)

@@ -137,8 +137,8 @@ impl Connection {
             // A server that runs another service would still be waiting for a newline.
             if service.is_framed() && Instant::now() >= deadline {
                 error.message = match service.agent() {
-                    Some(_) => "no greeting: the server hangs, or runs no agents that take frames",
-                    None => "no greeting: the server hangs, or runs no store",
+                    Some(_) => "no greeting: the server hangs, is too old, or runs no agents that take frames",
+                    None => "no greeting: the server hangs, is too old, or runs no store",
                 }
                 .into();
             }

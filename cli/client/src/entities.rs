@@ -30,14 +30,14 @@ pub use position::Position;
 pub use reply::{DeadLetter, Event, Summary};
 pub use request::Filter;
 
-/// The client's sans-IO core, for the HTTP gateway. This is not a stable interface.
+/// The client's sans-IO core, for the HTTP gateway and the supervisor. This is not a stable interface.
 #[doc(hidden)]
 pub mod sans_io {
     pub use super::find::parse_found;
     pub use super::numbering::random_id;
     pub use super::position::advance;
     pub use super::request::{EVENTS_WAIT, MAX_ARGUMENTS, Request};
-    pub use super::session::{Dial, MAX_OPEN, Outcome, Session, Step, notice};
+    pub use super::session::{Dial, GREETING_FRAMES, MAX_OPEN, Outcome, Session, Step, notice};
 }
 
 use crate::Config;

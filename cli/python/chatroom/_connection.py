@@ -73,7 +73,7 @@ class Connection:
             # Other services wait for the end of a line.
             if self.service.is_store and monotonic() >= deadline:
                 service = "agents that take frames" if choice else "store"
-                raise UnavailableError(f"no greeting: the server hangs, or runs no {service}") from None
+                raise UnavailableError(f"no greeting: the server hangs, is too old, or runs no {service}") from None
             raise
         # After an error, the server either closes the connection or says which version it runs.
         if first != b"codes" and not first.startswith(b"error "):

@@ -3,15 +3,15 @@
 use crate::buffer::{self, Input, if_ready};
 use crate::task::Task;
 use crate::types::all_types;
-use chatroom_client::Tls;
+use chatroom_client::entities::sans_io::GREETING_FRAMES;
+use chatroom_client::{Tls, check_version};
 use chatroom_entity_protocol::dates::When;
 use chatroom_entity_protocol::descriptions::IndexRequest;
 use chatroom_entity_protocol::limits::MAX_WINDOW;
 use chatroom_entity_protocol::read::Data;
 use chatroom_entity_protocol::reply::{OK, parse_types};
 use chatroom_entity_protocol::{
-    ACCEPTED, Assignment, Code, FromWorker, GREETING_FRAMES, Outcome, Reply, Report, Request,
-    TaskId,
+    ACCEPTED, Assignment, FromWorker, Outcome, Reply, Report, Request, TaskId,
 };
 use chatroom_manifest::{Manifest, next_date};
 use chatroom_tls::rustls::ClientConnection;
@@ -75,7 +75,7 @@ pub(crate) struct Connection {
     offer: Option<(usize, Arc<Manifest>)>,
     /// When to repeat the declarations.
     declare_at: Option<Duration>,
-    /// Whether the connection has failed because the server lacks a request.
+    /// Whether the connection has failed because of the server's version.
     pub(crate) is_too_old: bool,
     unanswered: usize,
     /// Whether the server has accepted a `work`.
@@ -99,7 +99,7 @@ impl Connection {
         socket.set_read_timeout(Some(TIMEOUT))?;
         let handshake = tls.map(|tls| tls.handshake(&mut socket)).transpose()?;
         socket.set_nonblocking(true)?;
-        let mut connection = Self {
+        Ok(Self {
             target: target.clone(),
             socket,
             tls: handshake.map(|(session, _)| session),
@@ -114,10 +114,7 @@ impl Connection {
             outdated: BTreeSet::new(),
             ask_outdated_at: Duration::ZERO,
             silent_since: None,
-        };
-        // A server that is too old refuses this, before it can hand out any task.
-        connection.send(&IndexRequest::Outdated.encode(OUTDATED_TAG));
-        Ok(connection)
+        })
     }
 
     pub(crate) fn poll_fd(&self) -> PollFd<'_> {
@@ -229,6 +226,14 @@ impl Connection {
     }
 
     fn handle(&mut self, now: Duration, message: &str) -> Result<Option<Received>, &'static str> {
+        if message.starts_with("status ") {
+            self.is_too_old = check_version(message).is_err();
+            return if self.is_too_old {
+                Err("expected a later version")
+            } else {
+                Ok(None)
+            };
+        }
         if let Some(Assignment { id, task }) = Assignment::parse(message) {
             let task = Task::parse(task).ok_or("expected a task's fields")?;
             return Ok(Some(Received::Task(id, task)));
@@ -246,17 +251,12 @@ impl Connection {
         }
         match (tag, result) {
             (CODES | ACCEPTED, "") | (NEXT_TAG | DESCRIBE_TAG, _) => {}
-            (OUTDATED_TAG, _) => match Outcome::parse(result) {
-                Ok(Outcome::Ok(types)) => {
+            // After an error the question is repeated, if the code has anything to upgrade.
+            (OUTDATED_TAG, _) => {
+                if let Ok(Outcome::Ok(types)) = Outcome::parse(result) {
                     self.outdated = parse_types(types).map(String::from).collect();
                 }
-                Ok(Outcome::Error(Code::Invalid, _)) => {
-                    self.is_too_old = true;
-                    return Err("expected a server that knows the request `outdated`");
-                }
-                // The question is repeated if the code has anything to upgrade.
-                _ => {}
-            },
+            }
             (WORK_TAG | PING_TAG, OK) => {
                 self.is_attached |= tag == WORK_TAG;
                 self.unanswered = self.unanswered.saturating_sub(1);
@@ -264,7 +264,7 @@ impl Connection {
             (DECLARE_TAG, OK) => {}
             // The grid is starting. The declaration itself was checked with its manifest.
             (DECLARE_TAG, _) => self.declare_at = Some(now + DECLARE_INTERVAL),
-            _ => return Err("expected a server of this release with entities"),
+            _ => return Err("expected a server with entities"),
         }
         Ok(None)
     }

@@ -71,7 +71,7 @@ pub use operation::{
 pub use outcome::{Code, Failure, Outcome, UnknownCode};
 pub use reply::Reply;
 pub use report::{Report, ReportKind};
-pub use request::{ACCEPTED, Access, Filter, GREETING, GREETING_FRAMES, Request, Verb};
+pub use request::{ACCEPTED, Access, Filter, GREETING, Request, Verb};
 pub use task::{Assignment, Origin, OriginKind, Task, TaskId};
 pub use wakeup::Wakeup;
 pub use worker::{

@@ -13,8 +13,6 @@ use core::fmt::{self, Write};
 
 /// The command with which a connection switches to the protocol of entities.
 pub const GREETING: &str = "@grid entities";
-/// What a client sends first: the frame `codes`, and the [`GREETING`] as a frame.
-pub const GREETING_FRAMES: &[u8] = b"5-codes14-@grid entities";
 /// A server's answer to the [`GREETING`].
 pub const ACCEPTED: &str = "entities";
 

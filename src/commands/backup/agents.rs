@@ -108,7 +108,9 @@ fn with_failover<T>(
             transfers == before && matches!(error.code, ErrorCode::Rejected | ErrorCode::Full);
         let is_transient = is_transient || was_interrupted && may_be_outdated;
         let is_late = transfers == before && tried >= servers.len() && since.elapsed() >= timeout;
-        if !is_transient || is_late || transfers == ATTEMPTS {
+        // A server that is too old, for example, says nothing about the others.
+        let has_others = !has_connected && tried < servers.len();
+        if !is_transient && !has_others || is_late || transfers == ATTEMPTS {
             return Err(error.into());
         }
         if transfers > before {
@@ -306,7 +308,7 @@ fn begin_restore(
     let is_complete = ask(frames, "@grid restore resume ", &manifest.to_bytes())? == b"done";
     if is_complete && !is_retry {
         return Err(Failure::denied(
-            "this backup has already been restored here, completely",
+            chatroom_agents::reasons::ALREADY_RESTORED,
             "nothing is left to do, unless you want to discard an agent's later changes with --agent NAME --force",
         ).into());
     }

@@ -10,8 +10,7 @@ use chatroom_entity_protocol::reply::{self, Batch, DeadLetter, Events, Summary};
 use chatroom_entity_protocol::testing::{Answer, Question};
 use chatroom_entity_protocol::{
     AgentCall, Assignment, CallEffects, Code, Command, Effect, EffectKind, Failure, FromWorker,
-    GREETING, GREETING_FRAMES, Hello, Inbound, OperationKind, Origin, Outcome, Report, Syntax,
-    Task, TaskId, ToWorker, Wakeup,
+    Hello, Inbound, OperationKind, Origin, Outcome, Report, Syntax, Task, TaskId, ToWorker, Wakeup,
 };
 
 fn tabs(text: &str) -> String {
@@ -42,12 +41,6 @@ fn the_specification_has_a_row_for_each_effect_and_operation() {
     for word in effects.chain(OperationKind::ALL.iter().map(|kind| kind.name())) {
         assert!(words.contains(&word), "the specification lacks `{word}`");
     }
-}
-
-#[test]
-fn the_greeting_has_its_length() {
-    let frames = format!("5-codes{}-{GREETING}", GREETING.len());
-    assert_eq!(GREETING_FRAMES, frames.as_bytes());
 }
 
 #[test]
