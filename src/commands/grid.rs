@@ -186,8 +186,10 @@ impl Change {
         else {
             return Ok(ExitCode::SUCCESS);
         };
-        let adds_entity_type =
-            |step: &Step| matches!(step.kind, Kind::AddEntityType | Kind::Finish);
+        // The metadata follows the agent with the most voters, which may be the new type.
+        let adds_entity_type = |step: &Step| {
+            matches!(step.kind, Kind::AddEntityType | Kind::Finish) || step.concerns(".table")
+        };
         if *only_new_entity_types && !steps.iter().all(adds_entity_type) {
             return Ok(ExitCode::from(3));
         }

@@ -104,6 +104,10 @@ class Hosts(unittest.TestCase):
         self.assertEqual(app.chatroom(*restore).returncode, 0)
         self.assertEqual(self.attach(code("Lamp")).post("/Lamp/a/add"), (200, 2))
 
+    def test_the_first_type_of_five_servers_moves_the_metadata(self):
+        self.serve(5, AUTO_CREATE)
+        self.assertEqual(self.attach(code("Lamp")).post("/Lamp/a/add"), (200, 1))
+
     def test_a_stale_file_undoes_no_change(self):
         self.serve(1, AUTO_CREATE, table("Lamp", shards=2))
         app = self.attach(code("Lamp"))

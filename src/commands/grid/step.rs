@@ -30,7 +30,12 @@ impl Step {
 
     /// Returns whether this step deletes the agent `name`.
     pub(super) fn deletes(&self, name: &str) -> bool {
-        self.kind == Kind::Delete && self.action.split(' ').nth(1) == Some(name)
+        self.kind == Kind::Delete && self.concerns(name)
+    }
+
+    /// Returns whether this step changes the agent `name`.
+    pub(super) fn concerns(&self, name: &str) -> bool {
+        self.action.split(' ').nth(1) == Some(name)
     }
 }
 
