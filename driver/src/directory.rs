@@ -14,7 +14,8 @@ use std::os::unix::fs::FileExt;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-/// A file that contains the id of the process. Earlier releases lock this file alone.
+/// A file that contains the id of the process. It is locked too, since some network file systems
+/// can't lock a directory.
 const LOCK: &str = "lock";
 /// A file with the addresses on which the machine listens, one on each line. It identifies the
 /// server that owns the directory, even after either was renamed.

@@ -126,9 +126,6 @@ macro_rules! settings {
         /// Returns the header of a recording, from which a replay rebuilds the server: the
         /// program's name and version, then one `NAME VALUE` per line, with times in microseconds.
         /// `protocol` has the lines of the protocol's own settings.
-        ///
-        /// The first 0.1.0 release accepts exactly these lines, in this order. So a setting that it
-        /// does not know belongs at the end, and only if it differs from its default.
         #[must_use]
         pub fn header<O>(config: &Config<O>, protocol: &str) -> String {
             // Nothing that is recorded depends on `ephemeral`.

@@ -59,7 +59,7 @@ pub struct SavedAgent {
     pub(crate) id: u64,
     /// The name of its agent type.
     pub kind: String,
-    /// For entities, the rules under which their records were written, from [`LogRules::V3`] on. A
+    /// For entities, the rules that suffice to read their records, from [`LogRules::V3`] on. A
     /// restore then gives their events new numbers.
     pub(crate) needs: Option<LogRules>,
     pub(crate) is_sharded: bool,

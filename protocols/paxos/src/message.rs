@@ -46,7 +46,7 @@ pub(crate) enum Message<'a> {
     /// The positive answer to [`Confirm`](Self::Confirm).
     Confirmed(Ballot, u64),
     /// Which writes the sender's disk has room for. It is written as a confirmation of the ballot
-    /// 0.0, with which nobody leads.
+    /// 0.0, with which nobody leads, because that is the form that 0.1.6 reads.
     Allowance(Allowance),
     /// The leader's checksums and release.
     Checksums(Checksums, &'a str),

@@ -242,11 +242,11 @@ impl ApplicationTest {
             .set_up(message, "setting its call timeout".into())
     }
 
-    /// Does the first half of [`run_seed`](Self::run_seed), so that of several seeds that fail at
-    /// once only one need be shrunk.
+    /// Runs the calls and faults that `seed` generates. It does not shrink a violation, so that of
+    /// several seeds that fail at once only one need be shrunk.
     ///
     /// # Errors
-    /// As there.
+    /// The worker provides no valid workload, or the agents are misconfigured.
     pub fn find(&mut self, seed: u64) -> io::Result<Option<Finding>> {
         self.summary.has_seeds = true;
         if let Some(plan) = self.undisturbed_sample(seed)

@@ -61,7 +61,7 @@ impl Entities {
         key: &str,
         part: Part<'_>,
     ) -> Result<Imported, Failure> {
-        // Servers log this once they all support it, which may be just before the shard switches.
+        // A stored log may have an import just before its switch to the rules that have imports.
         if !turn.rules.has_imports() {
             let reason = "the shard has yet to switch to the format that has imports";
             return Err(Failure::new(Code::Unavailable, reason));

@@ -204,7 +204,7 @@ pub(super) struct Records {
     delays: usize,
 }
 
-// Replicas compare this hash with those of version 0.1.0, which counts no delays.
+// Stored checksums cover this hash, and it has never included the count of delays.
 impl Hash for Records {
     fn hash<H: Hasher>(&self, state: &mut H) {
         (&self.pairs, self.used).hash(state);

@@ -36,7 +36,7 @@ impl Entities {
         let [Effect::Return(Outcome::Error(code, reason))] = *effects else {
             return None;
         };
-        // A worker of version 0.1.0 lacks the handler, but can serve the key.
+        // Stored logs have this result from workers that lacked the handler, but served the key.
         (code != Code::NotFound && turn.rules.has_upgrade_recovery() && self.is_upgrading(key))
             .then_some(reason)
     }

@@ -54,9 +54,8 @@ pub struct Pending {
 }
 
 impl Reference {
-    /// Returns all outstanding work with the groups that it needs. Unlike
-    /// [`unfinished`](Self::unfinished), this includes work that lost disks may have made
-    /// impossible.
+    /// Returns all outstanding work with the groups that it needs. That includes work which lost
+    /// disks may have made impossible.
     #[must_use]
     pub fn pending(&self) -> Vec<Pending> {
         let mut found = Vec::new();

@@ -100,7 +100,6 @@ impl Backup {
 
     /// Returns the number of its entities.
     #[must_use]
-    #[expect(clippy::len_without_is_empty, reason = "it is never empty")]
     pub(crate) const fn len(&self) -> usize {
         self.count
     }
@@ -121,7 +120,7 @@ impl Backup {
         self.suspects().len()
     }
 
-    /// Adds [those sentences](Self::warnings) to a summary, each as a warning or as a note.
+    /// Adds to a summary what the survey has noticed, and what these seeds leave out.
     pub fn add_findings(&self, seeds: Range<u64>, summary: &mut Summary) {
         for note in &self.notes {
             summary.note(format!("the backup says: {note}"));
