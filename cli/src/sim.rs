@@ -2,7 +2,7 @@
 //! plan; and check that runs are deterministic. A plan is the schedule of requests and faults for
 //! one run, which is generated from a seed and can be saved as a file.
 //!
-//! [`Commands`] contains all these commands for one [`Subject`], the system under test. A program
+//! Each command runs on one [`Subject`], the system under test. A program
 //! with further commands can use them individually.
 
 pub use crate::failures::{Failures, report_failure, write_error};

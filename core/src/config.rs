@@ -56,7 +56,7 @@ pub const PROGRESS_TIMEOUT: Duration = Duration::from_millis(2500);
 /// How many bytes a lagging peer must accept within [`PROGRESS_TIMEOUT`] to count as making
 /// progress. The value exceeds the 32 KiB that Linux may still accept for a peer that reads
 /// nothing.
-pub(crate) const PROGRESS_STEP: u32 = 64 << 10;
+pub const PROGRESS_STEP: u32 = 64 << 10;
 /// The minimum silence after which a peer's heartbeat is overdue. It allows for peers that send a
 /// heartbeat only every 500 ms.
 ///
@@ -221,7 +221,7 @@ impl Times {
     /// Returns how long a peer must be silent for its heartbeat to be overdue: [`OVERDUE`], or the
     /// heartbeat interval plus [`HEARTBEAT_SLACK`] if that is longer.
     #[must_use]
-    pub(crate) fn overdue(&self) -> Duration {
+    pub fn overdue(&self) -> Duration {
         OVERDUE.max(self.heartbeat + HEARTBEAT_SLACK)
     }
 

@@ -437,7 +437,7 @@ pub enum DiskEvent<'a> {
 impl DiskEvent<'_> {
     /// Returns the kind of the event, as one word.
     #[must_use]
-    pub(crate) const fn kind(&self) -> &'static str {
+    pub const fn kind(&self) -> &'static str {
         match self {
             Self::Recovered { .. } | Self::RecoveryDone { .. } => "recovered",
             Self::Storing { .. } => "storing",

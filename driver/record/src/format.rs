@@ -17,7 +17,7 @@ pub(crate) const OLDEST_VERSION: u8 = 2;
 /// The longest body of a record, in bytes. A call that needs more ends the recording.
 pub(crate) const RECORD_MAX: usize = 16 << 20;
 /// The longest header, in bytes.
-pub(crate) const HEADER_MAX: usize = 64 << 10;
+pub const HEADER_MAX: usize = 64 << 10;
 
 const TRAILING: &str = "there are bytes after the last field";
 

@@ -86,7 +86,7 @@ mod replay;
 
 pub use difference::Difference;
 pub use file::{create, record};
-pub use format::{Call, NextTimeout, Output, Record};
+pub use format::{Call, HEADER_MAX, NextTimeout, Output, Record};
 pub use reader::FormatError;
 pub use recorder::{FlushHandle, Recorder};
 pub use records::Records;

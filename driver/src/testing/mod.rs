@@ -10,8 +10,7 @@ mod toy;
 pub use arrivals::*;
 pub use ends::*;
 pub use storage::*;
-pub(crate) use toy::FLOOD;
-pub use toy::{Counts, ECHO, Plan, Toy, ToyEvent};
+pub use toy::{Counts, ECHO, FLOOD, Plan, Toy, ToyEvent};
 
 use crate::{Addresses, Error, Observer, Outcome, Stop, Stopper};
 use chatroom_machine::{Checked, Checks, Dialled, Disconnect, Machine, RemoteId, Side};

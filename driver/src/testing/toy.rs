@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 /// The listener that echoes input.
 pub const ECHO: ListenerId = ListenerId(0);
 /// The listener that sends bytes unasked: `0, 1, … 250, 0, …`.
-pub(crate) const FLOOD: ListenerId = ListenerId(1);
+pub const FLOOD: ListenerId = ListenerId(1);
 /// The number of unsent bytes beyond which a connection is paused.
 const HIGH_WATER: usize = 256 * 1024;
 /// The number of bytes of a flood generated at a time.

@@ -13,7 +13,7 @@ pub(crate) const VERSION: u8 = 3;
 /// The size of a block in bytes. A disk writes it completely or not at all.
 pub const BLOCK_SIZE: usize = 512;
 /// The longest name of a storage volume, in bytes.
-pub(crate) const NAME_MAX: usize = 32;
+pub const NAME_MAX: usize = 32;
 /// The size of a record's header in bytes: its length and its checksum.
 pub const RECORD_OVERHEAD: usize = 8;
 

@@ -105,7 +105,7 @@ pub use batch::{Batch, Batcher};
 pub use disk::Disk;
 pub use error::Error;
 pub use format::{
-    BLOCK_SIZE, Damage, Header, RECORD_OVERHEAD, Record, Scan, encode_batch, encode_header,
-    encode_record,
+    BLOCK_SIZE, Damage, Header, NAME_MAX, RECORD_OVERHEAD, Record, Scan, encode_batch,
+    encode_header, encode_record,
 };
-pub use store::{Recovered, Store, check_volumes};
+pub use store::{Recovered, SEGMENT_SIZE, Store, check_volumes};

@@ -34,7 +34,7 @@ use alloc::vec::Vec;
 use chatroom_machine::{Volume, VolumeId, VolumeKind};
 
 /// Once a segment has this many bytes, the next batch begins another.
-pub(crate) const SEGMENT_SIZE: u64 = 8 << 20;
+pub const SEGMENT_SIZE: u64 = 8 << 20;
 
 /// A disk with space for fewer segments than this keeps no spare files, and preallocates nothing.
 const MIN_FREE_SEGMENTS: u64 = 8;

@@ -27,6 +27,7 @@ mod wire;
 
 pub use command::{Command, CrashPoint};
 pub use event::ChainEvent;
+pub use membership::GRACE;
 pub use playlist::Update;
 pub use replica::{Body, Configuration, Message, OutOfOrder, Replica};
 pub use rules::{Broken, Defect, Rules, Sound};

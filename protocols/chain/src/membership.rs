@@ -17,7 +17,7 @@ use core::cmp::Reverse;
 /// How long a server must have seen no chain before it starts one. The period scales with the
 /// [suspicion timeout](chatroom_core::Times::patience), because after a restart, peers need that
 /// timeout to notice that the old process is dead before they reconnect.
-pub(crate) const GRACE: Duration = Duration::from_millis(1200);
+pub const GRACE: Duration = Duration::from_millis(1200);
 
 /// Identifies one attempt of a server to be a member. It changes whenever the server restarts or
 /// leaves, so a server that rejoins counts as a new member.

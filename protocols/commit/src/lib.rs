@@ -142,8 +142,7 @@ pub use paxos::PaxosCommit;
 pub use round::{PendingRound, Report, Round};
 pub use rules::{Broken, Defect, Rules, Sound};
 pub use servers::Servers;
-pub(crate) use transaction::Rank;
-pub use transaction::{Decision, Op, Pending, Txn};
+pub use transaction::{Decision, Op, Pending, Rank, Txn};
 
 use crate::announcer::Announcer;
 use crate::armed::ArmedCrashes;
@@ -179,10 +178,10 @@ pub type NodeEvent = chatroom_core::NodeEvent<CommitEvent>;
 /// scales with the [suspicion timeout](Times::patience). It leaves time for former peers to
 /// reconnect: they redial at least every 80 ms, or every 2.5 ms times the number of missing servers
 /// if that is longer.
-pub(crate) const GRACE: Duration = Duration::from_millis(500);
+pub const GRACE: Duration = Duration::from_millis(500);
 /// The maximum time for which a decision's log record is buffered in order to share a sync with the
 /// next record. Paxos Commit waits longer while its disk is overloaded.
-pub(crate) const HOLD: Duration = Duration::from_millis(10);
+pub const HOLD: Duration = Duration::from_millis(10);
 /// The longest song and the longest URL, in bytes.
 pub const WORD_MAX: usize = 1024;
 /// The maximum size of the playlist in bytes, counting songs, URLs and 32 bytes per entry. An `add`

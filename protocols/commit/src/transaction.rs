@@ -10,7 +10,7 @@ use core::fmt::{self, Write};
 /// The coordinator of term `t` is server `t` modulo the number of servers, so the role rotates, and
 /// no two servers share a term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct Rank {
+pub struct Rank {
     /// The coordinator's term.
     pub term: u64,
     /// Increases whenever the coordinator forms a group, admits servers or restarts the termination

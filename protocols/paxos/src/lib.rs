@@ -1,7 +1,7 @@
-//! Multi-Paxos as a protocol on a [`Node`]: servers agree on one log of commands, and each applies
-//! it to a [`StateMachine`]. The crate provides three state machines: the Paxos lab's [`ChatRoom`],
-//! a totally ordered chat ([`OrderedChat`]), and a key-value store ([`KeyValue`]). Wrapping one in
-//! [`Sessions`] deduplicates client retries.
+//! Multi-Paxos as a protocol on a [`Node`](chatroom_core::Node): servers agree on one log of
+//! commands, and each applies it to a [`StateMachine`]. The crate provides three state machines:
+//! the Paxos lab's [`ChatRoom`], a totally ordered chat ([`OrderedChat`]), and a key-value store
+//! ([`KeyValue`]). Wrapping one in [`Sessions`] deduplicates client retries.
 //!
 //! A *ballot* corresponds to a Raft term, and *decided* means committed. A server's *epoch*
 //! identifies one run of the server, and increases with each restart.

@@ -20,7 +20,7 @@ pub(crate) fn without_timeouts() -> Times {
     }
 }
 
-/// Creates a server for the explorer, with the timeouts of [`without_timeouts`], all events
+/// Creates a server for the explorer, with the timeouts of `without_timeouts`, all events
 /// enabled, and no rollback detection.
 ///
 /// # Panics

@@ -330,7 +330,7 @@ pub(crate) fn changed_chain(variant: u64, hosts: u16, number: u64) -> Compositio
     chain
 }
 
-/// Returns the test application of [`chain`] as `chatroom up` runs it: with agents that can still
+/// Returns the test application of `chain` as `chatroom up` runs it: with agents that can still
 /// be moved, replicated and split.
 #[must_use]
 pub fn shop(hosts: u16) -> Composition {

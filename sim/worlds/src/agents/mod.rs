@@ -174,7 +174,7 @@ impl AgentServers {
     }
 }
 
-/// Returns servers that run the test application of [`chain()`] with the injected bug `flaw`.
+/// Returns servers that run the test application of `chain()` with the injected bug `flaw`.
 #[must_use]
 pub fn broken_servers(flaw: Flaw) -> AgentServers<Flawed> {
     AgentServers {

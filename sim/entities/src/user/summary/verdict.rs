@@ -15,7 +15,7 @@ impl Summary {
         self.warnings.add(Warning::parse(&warning, Name::Other));
     }
 
-    /// Adds a sentence to the [notes](Self::notes).
+    /// Adds a sentence to the notes.
     pub fn note(&mut self, note: String) {
         self.notes.insert(note);
     }
@@ -46,7 +46,7 @@ impl Summary {
         notes
     }
 
-    /// Returns the [notes](Self::notes), and then the [warnings](Self::warnings_without_notes).
+    /// Returns the notes, and then the warnings.
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
         [self.notes(), self.warnings_without_notes()].concat()

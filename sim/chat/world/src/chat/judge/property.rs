@@ -23,10 +23,10 @@ pub const EMPTY_START: &str = "8-empty-start";
 /// with what happened.
 pub const REPLIES: &str = "9-replies";
 /// Property: a server that died or fell silent is down for the others within
-/// [`DETECTION_LIMIT`](super::DETECTION_LIMIT).
+/// `DETECTION_LIMIT`.
 pub const COMPLETENESS: &str = "10-completeness";
 /// Property: a server that is up and reachable stays up, and one that returns is up within
-/// [`RECONNECT_LIMIT`](super::RECONNECT_LIMIT).
+/// `RECONNECT_LIMIT`.
 pub const ACCURACY: &str = "11-accuracy";
 /// Property: nothing grows past its limit, and no client is left without service.
 pub const BOUNDS: &str = "12-bounds";
