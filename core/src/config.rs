@@ -65,7 +65,7 @@ pub const PROGRESS_STEP: u32 = 64 << 10;
 /// [`Times::overdue`] adjusts this value for longer heartbeat intervals.
 pub const OVERDUE: Duration = Duration::from_millis(600);
 /// How late a heartbeat may be before it is overdue.
-pub(crate) const HEARTBEAT_SLACK: Duration = Duration::from_millis(150);
+pub const HEARTBEAT_SLACK: Duration = Duration::from_millis(150);
 /// How long an unidentified connection must have been silent before it may be closed to make room
 /// for new ones. The grace period is needed because the first bytes arrive in a later packet than
 /// the one that opens the connection. After the handshake timeout, the connection may be closed

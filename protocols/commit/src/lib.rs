@@ -175,9 +175,9 @@ pub type Config = chatroom_core::Config<Options>;
 pub type NodeEvent = chatroom_core::NodeEvent<CommitEvent>;
 
 /// How long a starting server looks for peers before it assumes that there are none. The period
-/// scales with the [suspicion timeout](Times::patience). It leaves time for former peers to
-/// reconnect: they redial at least every 80 ms, or every 2.5 ms times the number of missing servers
-/// if that is longer.
+/// scales with the [suspicion timeout](chatroom_core::Times::patience). It leaves time for former
+/// peers to reconnect: they redial at least every 80 ms, or every 2.5 ms times the number of
+/// missing servers if that is longer.
 pub const GRACE: Duration = Duration::from_millis(500);
 /// The maximum time for which a decision's log record is buffered in order to share a sync with the
 /// next record. Paxos Commit waits longer while its disk is overloaded.
