@@ -10,22 +10,6 @@ const OFF: [&str; 6] = ["0", "false", "no", "off", "f", "n"];
 
 /// Parses the environment variable of a switch. Anything but the known words is an error: a word
 /// that only looks like a no, such as `"false"` with its quotes, must never mean yes.
-///
-/// ```
-/// use chatroom_host::switch::Switch;
-/// use clap::{Arg, ArgAction, Command};
-///
-/// let open = Arg::new("open").long("open").action(ArgAction::SetTrue).value_parser(Switch);
-/// let command = Command::new("door");
-/// let read = |word: &str| {
-///     let open = open.clone().default_value(word.to_owned());
-///     let matches = command.clone().arg(open).try_get_matches_from(["door"])?;
-///     Ok::<_, clap::Error>(matches.get_flag("open"))
-/// };
-/// assert!(read("Yes").unwrap());
-/// assert!(!read("false").unwrap());
-/// assert!(read("\"false\"").is_err());
-/// ```
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Switch;
 
@@ -53,5 +37,26 @@ impl TypedValueParser for Switch {
             OFF.join(", "),
         );
         Err(Error::raw(ErrorKind::InvalidValue, message).with_cmd(command))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Switch;
+    use clap::{Arg, ArgAction, Command};
+
+    #[test]
+    fn only_a_known_word_is_a_yes_or_a_no() {
+        let read = |word: &'static str| {
+            let open = Arg::new("open").long("open").action(ArgAction::SetTrue);
+            let open = open.value_parser(Switch).default_value(word);
+            let matches = Command::new("door")
+                .arg(open)
+                .try_get_matches_from(["door"]);
+            matches.map(|matches| matches.get_flag("open"))
+        };
+        assert!(read("Yes").unwrap());
+        assert!(!read("false").unwrap());
+        assert!(read("\"false\"").is_err());
     }
 }
