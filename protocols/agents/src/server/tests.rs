@@ -231,7 +231,10 @@ impl Grid {
                 if self.outdated == Some(from.0) {
                     releases::lower_version(&mut bytes);
                 }
-                self.start_moves(to, &bytes);
+                // A server that refuses its peer closes the link as soon as its hello is sent.
+                if self.links.contains_key(&to) {
+                    self.start_moves(to, &bytes);
+                }
             }
             for end in self.clients.keys().copied().collect::<Vec<_>>() {
                 let read = self.take(end, usize::MAX);
