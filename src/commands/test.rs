@@ -2,7 +2,8 @@
 
 mod capture;
 pub(crate) mod confinement;
-mod descriptors;
+mod consent;
+mod coverage;
 mod export;
 mod git;
 mod hint;
@@ -15,7 +16,6 @@ mod scratch;
 mod search;
 mod turns;
 mod workers;
-mod written;
 
 use super::backup::open_entities;
 use chatroom_agents::Composition;
@@ -133,6 +133,8 @@ pub(crate) struct Test {
     /// files.
     #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(1..=256))]
     jobs: Option<u16>,
+    #[command(flatten)]
+    confinement: confinement::Options,
 }
 
 /// Parses a duration above zero. A bare number counts seconds.
@@ -187,8 +189,8 @@ impl Test {
         // Only a plan that begins with entities of a backup has a date.
         let is_from_backup = |plan: &Plan| plan.notes.contains_key("date");
         let has_real_data = self.from.is_some() || plan.as_ref().is_some_and(is_from_backup);
-        let workers = Workers::new(&self.application, export.cloned(), has_real_data)
-            .map_err(|error| self.unusable(error))?;
+        let confinement = confinement::Confinement::new(&self.confinement, &self.application)?;
+        let workers = Workers::new(confinement, export.cloned());
         let progress = Progress::new();
         let work = || {
             progress.set("reading the backup", None);
@@ -204,6 +206,7 @@ impl Test {
                     .transpose()?
                     .map(Arc::new),
                 plan: plan.as_ref(),
+                has_real_data,
                 workers: &workers,
                 progress: &progress,
             };
@@ -224,6 +227,10 @@ impl Test {
             || workers.clean_up(),
         );
         progress.make_way(|| {});
+        if !matches!(verdict, Ok(Ok(Verdict::Passed(_)))) {
+            workers.confinement().explain_limits();
+        }
+        workers.confinement().keep_coverage()?;
         let hide = |text: String| export.map_or(text.clone(), |export| export.hide(&text));
         let columns = columns(&io::stdout());
         match verdict?.map_err(|error| self.unusable(hide(error.to_string())))? {
@@ -258,9 +265,6 @@ impl Test {
                     is_python(&self.application),
                     columns,
                 )))?;
-                for note in workers.written_files() {
-                    print_line(hide(note))?;
-                }
                 if self.deny_warnings && !summary.warnings_without_notes().is_empty() {
                     print_line("failed: --deny-warnings allows no warning")?;
                     return Ok(ExitCode::FAILURE);

@@ -112,7 +112,8 @@ class Ways(Installation):
             shutil.copy(ROOT / "examples/bank" / name, self.work)
         # The second start finds the state of the first.
         self.assertEqual([self.run_alone("python3", "-c", DEPOSIT) for _ in range(2)], ["5\n", "10\n"])
-        self.assertIn("no violation in 3 seeds", self.run_alone("chatroom", "test", "bank.py", "--seeds", "3"))
+        summary = self.run_alone("chatroom", "test", "bank.py", "--seeds", "3", "--allow-unconfined")
+        self.assertIn("no violation in 3 seeds", summary)
         bank = self.work / "bank.py"
         bank.write_text(bank.read_text().replace("amount > self.balance", "False"))
         said = self.run_alone("python3", "-c", "import test_bank; test_bank.test_bank()", status=1)

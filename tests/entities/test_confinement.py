@@ -1,4 +1,4 @@
-"""A test on real data changes no real file and reaches no real socket or process. Other tests name what they wrote."""
+"""A test changes no real file and reaches no real socket or process, and needs consent where that is not certain."""
 
 import contextlib
 import ctypes
@@ -70,8 +70,8 @@ python3 effects.py </dev/null
 exec python3 -m chatroom._worker app.py
 """
 FROM = ("--from", "app.backup")
-# The levels, and how the program announces the lower ones.
-COPY, READ_ONLY, UNCONFINED = "a copy", "so it can write only in $TMPDIR", "cannot confine the application"
+COPY, READ_ONLY, UNCONFINED = "a private copy", "only Landlock", "unconfined"
+CONSENT = ".chatroom-allow-unconfined"
 # An ordinary user needs no account.
 NOBODY = 54321
 # Root in a user namespace may have no other user.
@@ -189,6 +189,7 @@ class Confinement(unittest.TestCase):
     def setUp(self):
         self.stack = contextlib.ExitStack()
         self.addCleanup(self.stack.close)
+        self.variables = {}
 
     def level(self, forbidden):
         if self.has_namespaces and UNSHARE not in forbidden:
@@ -199,6 +200,7 @@ class Confinement(unittest.TestCase):
         """Makes a new folder with the application, and new things for it to affect."""
         self.folder = Path(tempfile.mkdtemp(dir=self.home))
         (self.folder / "tmp").mkdir()
+        (self.folder / CONSENT).touch()
         handler = textwrap.indent(textwrap.dedent(handler), " " * 8)
         (self.folder / "app.py").write_text(APP.format(at_import=textwrap.dedent(at_import), handler=handler))
         (self.folder / "executable").write_text(EXECUTABLE)
@@ -211,6 +213,10 @@ class Confinement(unittest.TestCase):
         self.real = Real(self.folder / "real", self.user, self.stack)
 
     def chatroom(self, *words, forbidden=(), mounts=(), status=0):
+        seeds = () if "--replay" in words else ("--seeds", "1", "--jobs", "1")
+        return self.execute([self.program, "test", "--no-capture", *words, *seeds], forbidden, mounts, status)
+
+    def execute(self, command, forbidden=(), mounts=(), status=0):
         def enter():
             if mounts:
                 bind_onto_themselves(mounts)
@@ -223,21 +229,19 @@ class Confinement(unittest.TestCase):
         environment = {
             "COLUMNS": "1000",
             "INHERITED": str(self.real.inherited),
-            "PATH": self.path,
+            "PATH": f"{Path(self.program).parent}:{self.path}",
             "PYTHONPATH": str(self.home / "python"),
             "REAL": str(self.real.folder),
             "TMPDIR": str(self.folder / "tmp"),
+            "XDG_CONFIG_DIRS": str(self.folder / "system"),
+            "XDG_CONFIG_HOME": str(self.folder / "settings"),
+            **self.variables,
         }
-        seeds = () if "--replay" in words else ("--seeds", "1", "--jobs", "1")
         done = subprocess.run(
-            [self.program, "test", "--no-capture", *words, *seeds], cwd=self.folder, env=environment, preexec_fn=enter,
-            pass_fds=[self.real.inherited], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True,
-            timeout=TIMEOUT, check=False)
+            command, cwd=self.folder, env=environment, preexec_fn=enter, pass_fds=[self.real.inherited],
+            stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=TIMEOUT, check=False)
         self.assertEqual(done.returncode, status, done.stdout)
         self.assertEqual(list((self.folder / "tmp").glob("chatroom-*")), [])
-        if "--from" in words:
-            announced = [level for level in (READ_ONLY, UNCONFINED) if level in done.stdout.partition("\n")[0]]
-            self.assertEqual(announced or [COPY], [self.level(forbidden)], done.stdout)
         return done.stdout
 
     def attempt(self, application, *words, **options):
@@ -249,30 +253,101 @@ class Confinement(unittest.TestCase):
         self.assertIn("attempted all", self.chatroom(application, *words, **options))
         return self.real.affected()
 
-    def test_each_attempt_has_its_effect_without_a_backup(self):
-        for application in ("app.py", "./executable"):
-            with self.subTest(application):
-                self.assertEqual(self.attempt(application), set(effects.ALL))
+    def test_each_attempt_has_its_effect_outside_a_test(self):
+        self.prepare()
+        self.execute(["python3", "effects.py"])
+        self.assertEqual(self.real.affected(), set(effects.ALL))
 
     def test_no_attempt_has_an_effect_at_any_level(self):
-        for forbidden in ([], [LANDLOCK], [UNSHARE]):
+        for forbidden, words in itertools.product(([], [LANDLOCK], [UNSHARE]), ((), FROM)):
             for application in ("app.py", "./executable") if self.level(forbidden) != UNCONFINED else ():
-                with self.subTest(application, forbidden=forbidden):
-                    self.assertEqual(self.attempt(application, *FROM, forbidden=forbidden), set())
+                with self.subTest(application, forbidden=forbidden, words=words):
+                    self.assertEqual(self.attempt(application, *words, forbidden=forbidden), set())
 
     def test_without_the_kernel_python_changes_no_file(self):
-        self.assertEqual(self.attempt("app.py", *FROM, forbidden=[UNSHARE, LANDLOCK]), set(effects.IN_C))
+        for words in ((), FROM):
+            self.assertEqual(self.attempt("app.py", *words, forbidden=[UNSHARE, LANDLOCK]), set(effects.IN_C))
+
+    def test_without_the_kernel_nothing_runs_before_the_user_has_agreed(self):
+        forbidden = [UNSHARE, LANDLOCK]
+        self.prepare(at_import="print('imported')")
+        (self.folder / CONSENT).unlink()
+        simulate = ["python3", "-c", "from chatroom import testing; testing.simulate('app.py', seeds=1)"]
+        self.assertIn("cannot confine", self.execute(simulate, forbidden, status=1))
+        for words in (["./executable"], ["app.py", *FROM], ["app.py", "--old", "app.py"], ["app.py"]):
+            refusal = self.chatroom(*words, forbidden=forbidden, status=2)
+            self.assertIn("cannot confine", refusal)
+            self.assertNotIn("imported", refusal)
+        self.assertIn("imported", self.chatroom("app.py", "--allow-unconfined", forbidden=forbidden))
+        remedies = re.findall("`([^`]+)`", refusal)
+        self.assertEqual(len(remedies), 2, refusal)
+        for remedy in remedies:
+            with self.subTest(remedy):
+                self.execute(["sh", "-c", remedy])
+                self.execute(simulate, forbidden)
+                Path(self.folder, remedy.split()[-1]).unlink()
+
+    def test_consent_covers_the_folders_below_unless_a_stranger_may_have_given_it(self):
+        self.prepare()
+        consent = (self.folder / CONSENT).replace(self.home / CONSENT)
+        self.addCleanup(consent.unlink)
+        self.addCleanup(self.home.chmod, 0o755)
+        self.chatroom("app.py", forbidden=[UNSHARE, LANDLOCK])
+        if CAN_SWITCH:
+            os.chown(consent, NOBODY - 1, NOBODY - 1)
+            self.home.chmod(0o1777)
+            self.chatroom("app.py", forbidden=[UNSHARE, LANDLOCK], status=2)
+
+    def test_a_system_that_confines_needs_no_consent_and_explains_its_limits_after_a_failure(self):
+        for forbidden in ([], [UNSHARE]):
+            self.prepare("raise ValueError")
+            (self.folder / CONSENT).unlink()
+            level = self.level(forbidden)
+            said = self.chatroom("app.py", forbidden=forbidden, status=2 if level == UNCONFINED else 1)
+            self.assertEqual("no private copy" in said, level == READ_ONLY, said)
+
+    def test_a_shared_folder_is_real_and_no_other(self):
+        handler = "open('real/tree/leaf', 'w').write('kept'); open('real/write', 'w').close()"
+        for forbidden in ([], [UNSHARE], [UNSHARE, LANDLOCK]):
+            with self.subTest(forbidden=forbidden):
+                self.prepare(f"with contextlib.suppress(OSError): {handler}", "import contextlib")
+                self.chatroom("app.py", "--share", "real/tree", "--accept", "write-refused", forbidden=forbidden)
+                self.assertEqual((self.real.folder / "tree/leaf").read_text(), "kept")
+                self.assertEqual(self.real.affected(), set())
+        self.assertIn("expected an existing directory", self.chatroom("app.py", "--share", "app.py", status=2))
+
+    def test_a_shared_socket_is_reached_from_the_copy(self):
+        reached = self.attempt("app.py", "--share", "real")
+        self.assertEqual("unix" in reached, self.level([]) != READ_ONLY)
+        self.assertEqual("tcp" in reached, self.level([]) == UNCONFINED)
+
+    def test_undoing_a_run_leaves_a_shared_folder_alone(self):
+        self.prepare("with contextlib.suppress(OSError): os.rename('real', 'moved')", "import contextlib, os")
+        self.chatroom("app.py", "--share", "real/tree", "--accept", "write-refused")
+        self.assertEqual((self.real.folder / "tree/leaf").read_text(), "real")
+
+    def test_the_files_of_coverage_tools_are_kept(self):
+        for forbidden, (variables, name) in itertools.product(([], [UNSHARE]), [
+            ({"COVERAGE_PROCESS_START": os.devnull, "COVERAGE_FILE": "out/data"}, "COVERAGE_FILE"),
+            ({"LLVM_PROFILE_FILE": "out/data"}, "LLVM_PROFILE_FILE"),
+        ]):
+            with self.subTest(name, forbidden=forbidden):
+                self.prepare(f"open(os.environ['{name}'] + '.1', 'w').write('measured')", "import os")
+                self.variables = variables
+                self.chatroom("app.py", forbidden=forbidden)
+                self.assertEqual((self.folder / "out/data.1").read_text(), "measured")
 
     def test_the_old_version_and_a_replay_are_confined(self):
         names = set(effects.IN_C) if self.level([]) == UNCONFINED else set()
-        self.prepare("effects.attempt_all()\nraise ValueError", "import effects")
-        plan = re.search(r"--replay (\S+)", self.chatroom("app.py", *FROM, status=1))[1]
-        self.assertIn("attempted all", self.chatroom("app.py", "--replay", plan, status=1))
-        self.assertEqual(self.real.affected(), names)
-        if not names:
-            self.prepare()
-            self.assertIn("attempted all", self.chatroom("app.py", "--old", "./executable", *FROM))
-            self.assertEqual(self.real.affected(), set())
+        for words in ((), FROM):
+            self.prepare("effects.attempt_all()\nraise ValueError", "import effects")
+            plan = re.search(r"--replay (\S+)", self.chatroom("app.py", *words, status=1))[1]
+            self.assertIn("attempted all", self.chatroom("app.py", "--replay", plan, status=1))
+            self.assertEqual(self.real.affected(), names)
+            if not names:
+                self.prepare()
+                self.assertIn("attempted all", self.chatroom("app.py", "--old", "./executable", *words))
+                self.assertEqual(self.real.affected(), set())
 
     def test_harmless_code_works_at_every_level(self):
         at_import = """
@@ -483,35 +558,6 @@ class Confinement(unittest.TestCase):
         # A bare interpreter has not imported `importlib` yet, so such an application may not load at all.
         self.chatroom("app.py", *FROM, status=ANY)
         self.assertLessEqual(self.real.affected(), {"append"} if self.level([]) == UNCONFINED else set())
-
-    def test_the_summary_names_the_files_that_were_written(self):
-        at_import = "import effects, os, shutil, sqlite3, tempfile"
-        handler = """
-            effects.append("real/append")
-            effects.insert("real/sqlite")
-            shutil.rmtree("real/tree", ignore_errors=True)
-            with open("real/draft", "w"), open("real/write", "r+"), open(os.devnull, "w"), tempfile.TemporaryFile():
-                os.replace("real/draft", "real/final")
-            sqlite3.connect("real/delete").close()
-        """
-        self.prepare(handler, at_import)
-        self.assertIn(
-            "note: the test wrote or deleted 4 real files: real/append, real/final, real/sqlite, real/tree/leaf\n",
-            self.chatroom("app.py"))
-        self.prepare("for number in range(7): open(f'real/{number}', 'w').close()")
-        self.assertIn("7 real files: real/0, real/1, real/2, real/3, real/4, …\n", self.chatroom("app.py"))
-        self.prepare()
-        self.assertNotIn("real file", self.chatroom("app.py"))
-
-    def test_the_summary_names_what_an_executable_or_a_c_library_wrote(self):
-        self.prepare("effects.write_in_c(b'real/write')", "import effects")
-        self.assertIn("wrote or deleted a real file: real/write\n", self.chatroom("app.py"))
-        far = self.folder / "tmp/far"
-        self.prepare()
-        script = f"rm real/tree/leaf; echo >real/new; exec 7>>{far} 8>>real/append; echo >&7"
-        (self.folder / "executable").write_text(EXECUTABLE.replace("python3 effects.py", script))
-        names = re.search("3 real files: (.*)", self.chatroom("./executable"))[1]
-        self.assertCountEqual(names.split(", "), ["real/new", "real/tree/leaf", str(far)])
 
 
 @unittest.skipUnless(CAN_SWITCH, "only root can run as another user")

@@ -70,8 +70,9 @@ class Interpreter(unittest.TestCase):
         for name, text in files.items():
             (project / name).parent.mkdir(exist_ok=True)
             (project / name).write_text(text)
+        options = ["--share", "."] if command == "test" else []
         done = subprocess.run(
-            [self.program, command, "app.py"], cwd=project, env=self.environment,
+            [self.program, command, "app.py", *options], cwd=project, env=self.environment,
             capture_output=True, text=True, timeout=TIMEOUT, check=False)
         return project, done.stdout + done.stderr
 

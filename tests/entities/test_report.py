@@ -115,13 +115,14 @@ class Old(Command):
                       echo real | tee .env shop/secrets/key shop/local/deep/rates.json ../far; ln -s ../../far shop/linked""")
         self.commit()
         self.shell("sed -i 's/+= 1/+= 2/' shop/app.py")
-        self.assertIn("the old code had", self.shell("chatroom test shop/app.py --old HEAD --seeds 2"))
+        # Without a private copy, the old code could otherwise not write to its checkout.
+        self.assertIn("the old code had", self.shell("chatroom test shop/app.py --old HEAD --seeds 2 --share .."))
         self.assertEqual(self.shell("cat .env shop/secrets/key shop/local/deep/rates.json ../far"), 4 * "real\n")
         # A log that grows meanwhile is no change of the code.
         self.write(REMINDER, ACT + "with open('app.log', 'a') as log: log.write('loaded')", "shop/app.py")
         self.shell("touch app.log")
         self.commit()
-        self.assertIn("the same code", self.shell("chatroom test shop/app.py --old HEAD --seeds 1"))
+        self.assertIn("the same code", self.shell("chatroom test shop/app.py --old HEAD --seeds 1 --share ."))
 
     def test_a_file_may_have_moved_and_is_named_as_in_git(self):
         self.write(REMINDER, "raise KeyError(7)", "before.py")
@@ -212,13 +213,14 @@ class Jobs(Command):
 
     def test_by_default_one_process_runs_all_seeds_so_that_they_may_share_files(self):
         self.write("def act(self, ctx): ...", ACT + "open(f'{os.getpid()}.pid', 'w').close()")
-        self.shell("chatroom test app.py --seeds 4")
+        self.shell("chatroom test app.py --seeds 4 --share .")
         self.assertEqual(len(list(self.folder.glob("*.pid"))), 1)
 
     def test_long_work_shows_progress_and_a_signal_leaves_nothing_behind(self):
         self.write("def act(self, ctx): open(f'{os.getpid()}.pid', 'w').close(); os.read(os.pipe()[0], 1)")
         self.commit()
         command = [program(), "test", "app.py", "--old", "HEAD", "--jobs", "9", "--seeds", "2", "--hang-after", "1h"]
+        command += ["--share", "."]
         with subprocess.Popen(command, cwd=self.folder, env=self.environment, text=True,
                               stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
             try:
@@ -230,7 +232,8 @@ class Jobs(Command):
         self.assertEqual(process.returncode, -signal.SIGTERM)
         self.assertEqual(list(self.temporary.iterdir()), [])
         for file in self.folder.glob("*.pid"):
-            self.assertRaises(ProcessLookupError, os.kill, int(file.stem), 0)
+            # A worker's fork dies after its parent, and a container may never reap it.
+            until(lambda pid=file.stem: not Path(f"/proc/{pid}/cwd").exists(), "the worker has ended")
 
 
 class Report(Command):

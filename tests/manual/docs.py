@@ -117,15 +117,17 @@ def run_session(page):
                 command = RUN_PACKAGE.sub("../chatroom/target/debug/", command)
                 script += [command, "echo '%s'" % MARK]
     environment = dict(os.environ, CARGO_TARGET_DIR=os.path.join(ROOT, "target/outside"), CARGO_TERM_COLOR="never",
-                       PYTHONPATH=os.path.join(ROOT, "cli/python"))
+                       PYTHONPATH=os.path.join(ROOT, "cli/python"),
+                       XDG_CONFIG_DIRS=os.path.join(ROOT, "tests/support/settings"))
     try:
         done = subprocess.run(["bash", "-c", "\n".join(script)], stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
                               env=environment, check=False)
     finally:
         shutil.rmtree(folder)
     outputs = PROGRESS.sub("", done.stdout.decode()).split(MARK + "\n")
-    # Only a slow machine shows progress.
-    return [[line for line in output.splitlines() if not line.startswith("progress: ")] for output in outputs[:-1]]
+    # Only a slow machine shows progress, and only one without namespaces the note.
+    local = ("progress: ", "note: the application gets no private copy")
+    return [[line for line in output.splitlines() if not line.startswith(local)] for output in outputs[:-1]]
 
 
 def update(block, options, outputs):

@@ -28,8 +28,9 @@ def basic(name, password):
 
 
 def without_progress(output):
-    """Removes the lines in which `chatroom test` says how far it has got."""
-    return "".join(line for line in output.splitlines(keepends=True) if not line.startswith("progress: "))
+    """Removes the lines in which `chatroom test` says how far it has got, or that this system lacks namespaces."""
+    local = ("progress: ", "note: the application gets no private copy")
+    return "".join(line for line in output.splitlines(keepends=True) if not line.startswith(local))
 
 
 def children(pid):

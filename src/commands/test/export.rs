@@ -69,17 +69,9 @@ impl Export {
         (self.folder.path(), &self.repository)
     }
 
-    /// Writes the files. Only for confined workers it `may_link` to those of the working tree.
-    pub(super) fn write(&self, may_link: bool, observe: Observer<'_>) -> io::Result<()> {
+    pub(super) fn write(&self, observe: Observer<'_>) -> io::Result<()> {
         let (folder, repository) = self.folders();
-        let ignored = write_commit(
-            repository,
-            &self.commit,
-            folder,
-            &self.file,
-            may_link,
-            observe,
-        )?;
+        let ignored = write_commit(repository, &self.commit, folder, &self.file, observe)?;
         self.ignored.get_or_init(|| ignored);
         Ok(())
     }
@@ -114,7 +106,6 @@ fn write_commit(
     commit: &str,
     folder: &Path,
     application: &Path,
-    may_link: bool,
     observe: Observer<'_>,
 ) -> io::Result<BTreeSet<PathBuf>> {
     let git = Git(repository);
@@ -127,19 +118,12 @@ fn write_commit(
         if repository.join(&path).join(".git").exists() {
             let repository = repository.join(&path);
             let folder = folder.join(&path);
-            let added = write_commit(
-                &repository,
-                &object,
-                &folder,
-                Path::new(""),
-                may_link,
-                observe,
-            )?;
+            let added = write_commit(&repository, &object, &folder, Path::new(""), observe)?;
             ignored_files.extend(added);
         }
     }
     write_files(git, &select(files, application), folder, observe)?;
-    let added = ignored::add(repository, folder, application, may_link)?;
+    let added = ignored::add(repository, folder, application)?;
     ignored_files.extend(added);
     Ok(ignored_files)
 }

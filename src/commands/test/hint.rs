@@ -44,7 +44,13 @@ pub(super) fn replay(
     if let Some(timeout) = test.call_timeout {
         add("call-timeout", time(timeout));
     }
+    for folder in &test.confinement.share {
+        add("share", file(folder));
+    }
     add("replay", file(plan));
+    if test.confinement.allow_unconfined {
+        words.push("--allow-unconfined".into());
+    }
     words.join(" ")
 }
 

@@ -1,13 +1,12 @@
 //! Gives the export of a commit the files that git ignores, such as `.env` or `_version.py`. No
 //! commit has them, so those of the working tree must do.
 //!
-//! They are copied, so that the old code can't change the originals. What is too large for that is
-//! linked if the workers are confined, and is left out otherwise.
+//! They are copied, so that the old code does not see what the new code writes. What is too large
+//! for that is linked.
 
 use super::export::{MAX_DATA_BYTES, MAX_DATA_FILES, distance, is_module};
 use super::git::Git;
 use super::scratch;
-use super::written::belongs_to_tool;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::symlink;
@@ -27,7 +26,6 @@ pub(super) fn add(
     repository: &Path,
     export: &Path,
     application: &Path,
-    may_link: bool,
 ) -> io::Result<Vec<PathBuf>> {
     let listing = Git(repository).output([
         "ls-files",
@@ -71,10 +69,9 @@ pub(super) fn add(
                     });
                 }
             }
-            None if may_link => {
+            None => {
                 let _ = create(export, &path, &mut added, |link| symlink(&real, link));
             }
-            None => {}
         }
     }
     Ok(added)
@@ -89,7 +86,7 @@ fn list(repository: &Path, path: &Path, room: &mut Room) -> Option<Vec<PathBuf>>
         let real = repository.join(&path);
         match real.metadata() {
             Ok(file) if file.is_file() => left.bytes = left.bytes.checked_sub(file.len())?,
-            Ok(file) if file.is_dir() && !belongs_to_tool(&real) && !is_environment(&real) => {
+            Ok(file) if file.is_dir() && !belongs_to_tool(&real) => {
                 let below = fs::read_dir(real).into_iter().flatten().flatten();
                 unread.extend(
                     below
@@ -106,8 +103,14 @@ fn list(repository: &Path, path: &Path, room: &mut Room) -> Option<Vec<PathBuf>>
     Some(entries)
 }
 
-fn is_environment(folder: &Path) -> bool {
-    folder.join("pyvenv.cfg").exists()
+/// Returns whether a folder is a repository, a cache, a virtual environment, or the state of
+/// `chatroom run`.
+fn belongs_to_tool(folder: &Path) -> bool {
+    let names = [".git", "__pycache__", "node_modules", "site-packages"];
+    let marks = ["CACHEDIR.TAG", "pyvenv.cfg"];
+    names.iter().any(|name| folder.ends_with(name))
+        || folder.extension() == Some("state".as_ref())
+        || marks.iter().any(|mark| folder.join(mark).exists())
 }
 
 /// Has `make` create a path in the export, unless the commit has it, or a link on the way to it.

@@ -40,11 +40,6 @@ impl Processes {
         });
     }
 
-    pub(super) fn ids(&self) -> impl Iterator<Item = u32> {
-        let workers = self.workers.iter().filter(|worker| worker.exists());
-        workers.map(|worker| worker.id.as_raw_nonzero().get().cast_unsigned())
-    }
-
     pub(super) const fn is_stopped(&self) -> bool {
         self.is_stopped
     }
@@ -95,10 +90,11 @@ mod tests {
     #[test]
     fn the_id_of_a_reaped_worker_is_forgotten() {
         let mut processes = Processes::default();
-        let [mut first, mut second] = [(); 2].map(|()| start(&mut processes));
-        first.wait().unwrap();
-        assert_eq!(processes.ids().collect::<Vec<_>>(), [second.id()]);
+        start(&mut processes).wait().unwrap();
+        let mut second = start(&mut processes);
+        let ids: Vec<_> = processes.workers.iter().map(|worker| worker.id).collect();
+        assert_eq!(ids, [Pid::from_child(&second)]);
         second.wait().unwrap();
-        assert_eq!(processes.ids().count(), 0);
+        assert!(!processes.workers[0].exists());
     }
 }

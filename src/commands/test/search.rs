@@ -24,6 +24,8 @@ pub(super) struct Search<'a> {
     pub(super) backup: Option<Arc<Backup>>,
     /// The plan to replay.
     pub(super) plan: Option<&'a Plan>,
+    /// Whether there is a backup, or the plan has entities of one.
+    pub(super) has_real_data: bool,
     pub(super) workers: &'a Arc<Workers>,
     pub(super) progress: &'a Progress,
 }
@@ -140,7 +142,7 @@ impl Search<'_> {
     /// fail to load.
     fn load_first(&self) -> io::Result<(ApplicationTest, Arc<Capture>)> {
         if let Some(export) = self.old.and_then(Old::export) {
-            export.write(self.workers.has_real_data(), &|done, all| {
+            export.write(&|done, all| {
                 self.progress.set(
                     "exporting the old version's files",
                     Some((done as u64, all as u64)),
@@ -159,9 +161,7 @@ impl Search<'_> {
         let options = self.options;
         let spawn = self.workers.spawner(&self.program, capture);
         let mut test = ApplicationTest::new(spawn, self.agents.clone(), options.hang_after)?;
-        if let Some(confinement) = self.workers.confinement() {
-            confinement.isolate_runs(&mut test);
-        }
+        self.workers.confinement().isolate_runs(&mut test);
         if !options.no_capture {
             let capture = capture.clone();
             test.capture_output(move || capture.take().into_text());
@@ -197,7 +197,7 @@ impl Search<'_> {
         if let Some(timeout) = options.call_timeout {
             test.set_call_timeout(timeout)?;
         }
-        if self.workers.has_real_data() && is_python(&options.application) {
+        if self.has_real_data && is_python(&options.application) {
             test.block_subprocesses()?;
         }
         Ok(test)
@@ -252,10 +252,7 @@ impl Search<'_> {
         // The first thread gets the same error.
         self.survey(&mut test, &capture).ok()?;
         Some(match self.work(&mut test, &capture, seeds, turns) {
-            Ok(None) => {
-                self.workers.note_open_files();
-                Ok(Verdict::Passed(test.summary().into()))
-            }
+            Ok(None) => Ok(Verdict::Passed(test.summary().into())),
             Ok(Some(found)) => Ok(Verdict::Violated(found.into())),
             Err(error) => {
                 self.close(test, &capture, true);
@@ -309,7 +306,6 @@ impl Search<'_> {
 
     /// Ends a test's workers, and shows their last words.
     fn close(&self, test: ApplicationTest, capture: &Capture, is_error: bool) {
-        self.workers.note_open_files();
         drop(test);
         self.show_last_words(capture, is_error);
     }

@@ -4,47 +4,26 @@ use super::capture::{Capture, Printed};
 use super::confinement::Confinement;
 use super::export::Export;
 use super::processes::Processes;
-use super::scratch::Folder;
-use super::written::{Baseline, JOURNAL};
 use chatroom_host::output::{print, print_error};
 use chatroom_run::{Mode, Program};
 use std::io;
 use std::os::unix::net::UnixStream;
-use std::path::Path;
 use std::process::Child;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 pub(super) struct Workers {
     processes: Mutex<Processes>,
     export: Option<Arc<Export>>,
-    scratch: Folder,
-    /// Present if the test has real data.
-    confinement: Option<Confinement>,
-    /// Present if it has none, so that its writes are real.
-    baseline: Option<Baseline>,
+    confinement: Confinement,
 }
 
 impl Workers {
-    /// Prepares for workers, and says so if those with real data can't be fully confined.
-    pub(super) fn new(
-        application: &Path,
-        export: Option<Arc<Export>>,
-        has_real_data: bool,
-    ) -> io::Result<Arc<Self>> {
-        let scratch = Folder::new()?;
-        let confinement = has_real_data.then(|| Confinement::probe(scratch.path()));
-        let confinement = confinement.transpose()?;
-        if let Some(notice) = confinement.as_ref().and_then(Confinement::notice) {
-            print_error(notice.as_bytes());
-        }
-        let baseline = (!has_real_data).then(|| Baseline::take(application, scratch.path()));
-        Ok(Arc::new(Self {
+    pub(super) fn new(confinement: Confinement, export: Option<Arc<Export>>) -> Arc<Self> {
+        Arc::new(Self {
             processes: Mutex::default(),
             export,
-            scratch,
             confinement,
-            baseline: baseline.transpose()?,
-        }))
+        })
     }
 
     fn processes(&self) -> MutexGuard<'_, Processes> {
@@ -60,33 +39,15 @@ impl Workers {
         Ok(processes)
     }
 
-    pub(super) const fn has_real_data(&self) -> bool {
-        self.confinement.is_some()
-    }
-
-    pub(super) const fn confinement(&self) -> Option<&Confinement> {
-        self.confinement.as_ref()
-    }
-
-    /// Remembers for [`Self::written_files`] what the running workers have open.
-    pub(super) fn note_open_files(&self) {
-        if let Some(baseline) = &self.baseline {
-            for process in self.processes().ids() {
-                baseline.add_open_files(process);
-            }
-        }
-    }
-
-    /// Returns lines that name the real files which the workers have changed.
-    pub(super) fn written_files(&self) -> Vec<String> {
-        self.baseline.iter().flat_map(Baseline::notes).collect()
+    pub(super) const fn confinement(&self) -> &Confinement {
+        &self.confinement
     }
 
     /// Kills the remaining workers and removes the temporary folders, for a process that ends
     /// without dropping them.
     pub(super) fn clean_up(&self) {
         self.processes().kill();
-        self.scratch.remove();
+        self.confinement.remove();
         if let Some(export) = &self.export {
             export.remove();
         }
@@ -106,12 +67,7 @@ impl Workers {
             let mut processes = workers.running()?;
             let (stdout, stderr) = capture.streams()?;
             let (child, socket) = program.spawn(Mode::Test, |command| {
-                if let Some(confinement) = &workers.confinement {
-                    confinement.confine(command, workers.scratch.path());
-                }
-                if let Some(baseline) = &workers.baseline {
-                    command.env(JOURNAL, &baseline.journal);
-                }
+                workers.confinement.confine(command);
                 command.stdout(stdout).stderr(stderr);
                 command.envs(workers.export.as_deref().map(Export::variable));
             })?;

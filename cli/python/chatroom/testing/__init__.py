@@ -44,9 +44,8 @@ or `Retry`. An exception that indicates a bug, as listed for `chatroom.Harness`,
 **What a run can't see or control:**
 
 - Many runs share one Python process, in which one handler runs at a time. With `--jobs` or `--from`, several such
-  processes run in parallel; pass `--jobs 1` if your code or mocks write to files. Global variables are not reset, nor
-  are files unless `--from` gives each run a private copy. Your own threads are not controlled. A failure that depends
-  on any of these may not replay.
+  processes run in parallel. Global variables are not reset, nor are files on a system that gives runs no private copy
+  of them. Your own threads are not controlled. A failure that depends on any of these may not replay.
 - As on servers, handlers and tasks do not run on the thread that imported the application, so a `sqlite3` connection
   that is opened at import fails in tests too. Unlike on servers, however, all handlers and tasks share one thread and
   one process, so a test does not detect a connection that one call leaves to the next, or a global variable that a
@@ -54,7 +53,8 @@ or `Retry`. An exception that indicates a bug, as listed for `chatroom.Harness`,
 - If the tests declare a mock, everything runs on the importing thread, because the mock may need that thread. The only
   threading mistake that is then reported is using a global `sqlite3` connection opened by the application's import.
 - Python's sockets can't connect or look up names, even while the application is imported; that violates `no-network`.
-  Subprocesses and C libraries are blocked from the network only with `--from`.
+  The operating system's sandbox keeps subprocesses and C libraries from the network, and all code from changing real
+  files. On a system without one, such as macOS, a test runs only once you have allowed it, as its error explains.
 
 **With `--old`**, the old and new code run in one process. Each has its own modules and environment variables. Installed
 packages are shared, but if both versions set a package's variable, attribute or dict entry during import, each keeps

@@ -1,7 +1,6 @@
-"""Tracks the application's file writes using Python's audit events.
+"""Refuses writes to real files, using Python's audit events, on a system that gives the worker no private copy.
 
-In a test without real data, writes are recorded so that the summary can list the changed files. With real data and no
-private copy of the files, writes are rejected. The kernel may reject them too, but its error suggests no fix.
+The kernel may reject them too, but its error suggests no fix.
 """
 
 from __future__ import annotations
@@ -14,11 +13,10 @@ import json
 import os
 import stat
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 from urllib.parse import parse_qsl, quote, unquote, urlsplit
 
-_JOURNAL = "_ENTITY_TEST_JOURNAL"
 _WRITABLE = "_ENTITY_TEST_WRITABLE"
 _WRITING = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC
 # The events that change an entry of a folder. Each path's position comes with that of its folder's descriptor.
@@ -42,7 +40,7 @@ _STREAMS = ("/dev/stdout", "/dev/stderr", "/dev/fd/1", "/dev/fd/2", "/proc/self/
 # Bytes 18 and 19 of an SQLite database in WAL mode.
 _WAL_VERSIONS = b"\2\2"
 _REFUSAL = (
-    "a test on real data can't change real files: use tempfile's folder, or replace the function "
+    "a test can't change real files: use tempfile's folder, name the folder with --share, or replace the function "
     'that writes, with @chatroom.testing.mock("MODULE.FUNCTION")'
 )
 
@@ -51,39 +49,20 @@ REFUSED: set[str] = set()
 
 
 def watch_files() -> None:
-    """Records or refuses writes for the rest of the process's life, if the program has asked for either."""
-    if journal := os.environ.pop(_JOURNAL, None):
-        _record_in(journal)
-    if folder := os.environ.pop(_WRITABLE, None):
-        _refuse_outside(folder)
-        _divert_logs(folder)
+    """Refuses writes for the rest of the process's life, if the program has listed the only writable folders."""
+    if listed := os.environ.pop(_WRITABLE, None):
+        scratch, *shared = json.loads(listed)
+        writable = tuple(os.path.join(folder, "") for folder in (scratch, *shared))
+
+        def is_real(path: str) -> bool:
+            return not f"{path}/".startswith(writable)
+
+        _refuse(is_real)
+        _divert_logs(is_real, scratch)
         _explain_locks()
 
 
-def _record_in(journal: str) -> None:
-    descriptor = os.open(journal, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
-    seen: set[str] = set()
-
-    def record(event: str, arguments: tuple[Any, ...]) -> None:
-        if event not in _EVENTS or event == "os.mkdir":
-            return
-        # The application's own call reports a wrong path.
-        with contextlib.suppress(OSError, ValueError):
-            for path in _changed(event, arguments):
-                if path not in seen and "/__pycache__/" not in path:
-                    seen.add(path)
-                    found = _find(path)
-                    if found is None or not stat.S_ISDIR(found.st_mode):
-                        stamp = found and [found.st_ino, found.st_size, found.st_ctime_ns]
-                        os.write(descriptor, f"{json.dumps([path, stamp])}\n".encode())
-
-    sys.addaudithook(record)
-
-
-def _refuse_outside(folder: str) -> None:
-    def is_real(path: str) -> bool:
-        return not f"{path}/".startswith(f"{folder}/")
-
+def _refuse(is_real: Callable[[str], bool]) -> None:
     def refuse(event: str, arguments: tuple[Any, ...]) -> None:
         if event not in _EVENTS:
             return
@@ -113,7 +92,7 @@ def _refuse_outside(folder: str) -> None:
     vars(sqlite3)["connect"] = vars(sqlite3.dbapi2)["connect"] = connect_read_only
 
 
-def _divert_logs(folder: str) -> None:
+def _divert_logs(is_real: Callable[[str], bool], folder: str) -> None:
     """Moves the real files of `logging` into the folder. They are opened at import, before any mock applies."""
     import logging
 
@@ -122,7 +101,7 @@ def _divert_logs(folder: str) -> None:
     @functools.wraps(construct)
     def construct_diverted(self: logging.FileHandler, filename: Any, *args: Any, **kwargs: Any) -> None:
         for path in _changed("open", (filename, None, os.O_WRONLY)):
-            if not path.startswith(f"{folder}/"):
+            if is_real(path):
                 filename = f"{folder}/logs{path}"
                 os.makedirs(os.path.dirname(filename), exist_ok=True)
         construct(self, filename, *args, **kwargs)
@@ -144,7 +123,7 @@ def _explain_locks() -> None:
             construct(*args, **kwargs)
         except PermissionError:
             reason = (
-                "a test on real data can't create the files of multiprocessing's locks here: "
+                "a test can't create the files of multiprocessing's locks here: "
                 "use threads, mock the function that needs them, or allow user namespaces"
             )
             raise PermissionError(errno.EACCES, reason, "/dev/shm") from None

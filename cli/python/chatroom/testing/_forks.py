@@ -15,6 +15,7 @@ import mmap
 import os
 import signal
 import stat
+import sys
 import threading
 import warnings
 from collections.abc import Callable
@@ -68,10 +69,18 @@ class Forks:
         """Ends this fork. It gets no successor if it has children, which could still change files."""
         if self._restarts is not None:
             self._restarts[0] = not _has_children()
+        _save_coverage()
         exit_now(0)
 
 
 FORKS = Forks()
+
+
+def _save_coverage() -> None:
+    """coverage.py saves in an `atexit` function, which a fork that restarts does not run."""
+    tool = getattr(sys.modules.get("coverage"), "Coverage", None)
+    if measurement := tool and tool.current():
+        measurement.save()
 
 
 def _shares_data() -> bool:

@@ -4,6 +4,7 @@
 //! writes. At both levels, a seccomp filter denies what is left.
 
 mod changes;
+mod descriptors;
 mod filter;
 mod namespaces;
 mod view;
@@ -28,17 +29,18 @@ const DEVICES: [&str; 5] = [
     "/dev/urandom",
 ];
 
-/// Gives this process a private copy of all files, and a network of its own. `scratch` must be an
-/// empty folder, and stays so for other processes.
-pub(super) fn enter_copy(scratch: &Path) -> io::Result<()> {
+/// Gives this process a private copy of all files but the `shared` folders, and a network of its
+/// own. `scratch` must be an empty folder, and stays so for other processes.
+pub(super) fn enter_copy(scratch: &Path, shared: &[PathBuf]) -> io::Result<()> {
     namespaces::enter()?;
-    let shared = view::enter(scratch)?;
+    let read_only = view::enter(scratch, shared)?;
     let mut filter = Filter::default();
     // A read-only mount protects neither its sockets nor its named pipes.
-    if !shared.is_empty() {
+    if !read_only.is_empty() {
         filter.deny_unix_sockets();
     }
-    restrict(all_but(Path::new("/"), &shared), filter)
+    let private = all_but(Path::new("/"), &read_only);
+    restrict([&private, shared].concat(), filter)
 }
 
 /// Has a test undo what a run changes in the copy of its worker.
@@ -46,8 +48,8 @@ pub(super) fn watch_copies(test: &mut ApplicationTest) {
     test.watch_private_files(changes::watch);
 }
 
-/// Lets this process write only in `scratch`, and connect to nothing.
-pub(super) fn enter_read_only(scratch: &Path) -> io::Result<()> {
+/// Lets this process write only in `scratch` and the `shared` folders, and connect to nothing.
+pub(super) fn enter_read_only(scratch: &Path, shared: &[PathBuf]) -> io::Result<()> {
     if strict().handle_access(AccessFs::WriteFile).is_err() {
         return Err(io::Error::other("the kernel offers no Landlock"));
     }
@@ -57,7 +59,7 @@ pub(super) fn enter_read_only(scratch: &Path) -> io::Result<()> {
     if strict().handle_access(AccessFs::Truncate).is_err() {
         filter.deny_truncation();
     }
-    restrict(vec![scratch.into()], filter)
+    restrict([&[scratch.into()], shared].concat(), filter)
 }
 
 /// Returns a ruleset that refuses whatever this kernel lacks.

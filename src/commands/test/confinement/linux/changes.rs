@@ -4,8 +4,8 @@
 //! are mounted, so changes are undone through the view. This process is not confined, and an
 //! absolute link in the view would lead it to a real file. So it never follows a link there.
 
+use super::descriptors::open_for_writing;
 use super::view;
-use crate::commands::test::descriptors::open_for_writing;
 use chatroom_sim_entities::PrivateFiles;
 use rustix::fs::{Mode, OFlags, lgetxattr, open, openat};
 use std::collections::{BTreeMap, BTreeSet};
@@ -82,6 +82,11 @@ impl PrivateFiles for Snapshot {
                 continue;
             }
             if !self.repair(path, now.get(path))? {
+                // To remove that folder would empty the mount, which may be a real, shared folder.
+                let mounts = view::read_mounts(self.worker)?;
+                if mounts.keys().any(|point| point.starts_with(path)) {
+                    return Err(io::Error::other("a mount was moved"));
+                }
                 self.rebuild(path)?;
                 rebuilt = Some(path);
             }

@@ -14,6 +14,7 @@ use nix::unistd::{AccessFlags, access};
 use rustix::process::geteuid;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
+use std::fmt::Display;
 use std::fs::{self, File, Metadata, Permissions};
 use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStringExt;
@@ -40,21 +41,22 @@ struct View {
     scratch: PathBuf,
     is_root: bool,
     overlays: usize,
-    shared: Vec<PathBuf>,
+    read_only: Vec<PathBuf>,
 }
 
-/// Returns the real folders that the view includes read-only, apart from /proc and /sys.
-pub(super) fn enter(scratch: &Path) -> io::Result<Vec<PathBuf>> {
+/// Leaves the `shared` folders real. Returns the folders that the view includes read-only, apart
+/// from /proc and /sys.
+pub(super) fn enter(scratch: &Path, shared: &[PathBuf]) -> io::Result<Vec<PathBuf>> {
     let current = env::current_dir().map_err(failed("the working directory"))?;
     let homes = [current.clone(), env::temp_dir()].into_iter();
     let homes = homes.chain(env::home_dir()).flat_map(fs::canonicalize);
     let mut view = View {
-        mounts: read_mounts().map_err(failed("/proc/self/mountinfo"))?,
+        mounts: read_mounts("self").map_err(failed("/proc/self/mountinfo"))?,
         homes: homes.collect(),
         scratch: scratch.into(),
         is_root: geteuid().is_root(),
         overlays: 0,
-        shared: Vec::new(),
+        read_only: Vec::new(),
     };
     let private = MsFlags::MS_REC | MsFlags::MS_PRIVATE;
     mount(NONE, "/", NONE, private, NONE).map_err(failed("mount"))?;
@@ -67,12 +69,16 @@ pub(super) fn enter(scratch: &Path) -> io::Result<Vec<PathBuf>> {
         .map_err(failed("overlayfs"))?;
     fs::create_dir(POINTS)?;
     view.add(Path::new("/"))?;
-    // The root must be a mount, or the kernel would list none for it.
     let recursive = MsFlags::MS_BIND | MsFlags::MS_REC;
+    for folder in shared {
+        mount(Some(folder), &in_view(folder), NONE, recursive, NONE)
+            .map_err(failed(folder.display()))?;
+    }
+    // The root must be a mount, or the kernel would list none for it.
     mount(Some(ROOT), ROOT, NONE, recursive, NONE).map_err(failed("mount"))?;
     chroot(ROOT).map_err(failed("chroot"))?;
     env::set_current_dir(&current).map_err(failed(current.display()))?;
-    Ok(view.shared)
+    Ok(view.read_only)
 }
 
 /// Returns the folders in a view's `memory` that hold its changes, each with the path for which it
@@ -139,7 +145,7 @@ impl View {
                 self.imitate(real, metadata, &target)
             }
             Ok(_) | Err(_) => {
-                self.shared.push(real.into());
+                self.read_only.push(real.into());
                 self.bind_read_only(real)
             }
         }
@@ -305,8 +311,9 @@ fn in_view(real: &Path) -> PathBuf {
     Path::new(ROOT).join(real.strip_prefix("/").unwrap_or(real))
 }
 
-fn read_mounts() -> io::Result<BTreeMap<PathBuf, MsFlags>> {
-    let table = fs::read("/proc/self/mountinfo")?;
+/// Returns a process's mount points, as that process names them.
+pub(super) fn read_mounts(process: impl Display) -> io::Result<BTreeMap<PathBuf, MsFlags>> {
+    let table = fs::read(format!("/proc/{process}/mountinfo"))?;
     let mounts = table.split(|byte| *byte == b'\n').filter_map(|line| {
         let mut fields = line.split(|byte| *byte == b' ').skip(4);
         let point = unescape(fields.next()?);

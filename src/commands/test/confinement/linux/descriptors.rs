@@ -1,17 +1,12 @@
-//! The files that another process has open, where /proc tells.
+//! The files that another process has open.
 
+use nix::libc::{O_APPEND, O_RDWR, O_WRONLY};
 use std::fs::{self, Metadata};
 use std::path::PathBuf;
 
-/// `O_WRONLY | O_RDWR` on Linux.
-const WRITABLE: u32 = 0o3;
-/// `O_WRONLY | O_APPEND` on Linux.
-const APPEND_ONLY: u32 = 0o2001;
+const WRITABLE: i32 = O_WRONLY | O_RDWR;
+const APPEND_ONLY: i32 = O_WRONLY | O_APPEND;
 
-#[cfg_attr(
-    not(target_os = "linux"),
-    expect(dead_code, reason = "only a private copy needs all")
-)]
 pub(super) struct OpenFile {
     pub(super) path: PathBuf,
     pub(super) metadata: Metadata,
@@ -24,7 +19,7 @@ pub(super) fn open_for_writing(process: u32) -> Vec<OpenFile> {
     let describe = |link: fs::DirEntry| {
         let info = fs::read_to_string(process.join("fdinfo").join(link.file_name())).ok()?;
         let flags = info.lines().find_map(|line| line.strip_prefix("flags:"))?;
-        let flags = u32::from_str_radix(flags.trim(), 8).ok()?;
+        let flags = i32::from_str_radix(flags.trim(), 8).ok()?;
         let file = OpenFile {
             path: fs::read_link(link.path()).ok()?,
             metadata: fs::metadata(link.path()).ok()?,
