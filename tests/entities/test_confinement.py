@@ -1,5 +1,6 @@
 """A test changes no real file and reaches no real socket or process, and needs consent where that is not certain."""
 
+import base64
 import contextlib
 import ctypes
 import errno
@@ -327,12 +328,15 @@ class Confinement(unittest.TestCase):
         self.assertEqual((self.real.folder / "tree/leaf").read_text(), "real")
 
     def test_the_files_of_coverage_tools_are_kept(self):
-        for forbidden, (variables, name) in itertools.product(([], [UNSHARE]), [
-            ({"COVERAGE_PROCESS_START": os.devnull, "COVERAGE_FILE": "out/data"}, "COVERAGE_FILE"),
-            ({"LLVM_PROFILE_FILE": "out/data"}, "LLVM_PROFILE_FILE"),
+        settings = base64.b64encode(b'{"data_file": "out/data"}').decode()
+        in_settings = "json.loads(base64.b64decode(environ['COVERAGE_PROCESS_CONFIG']))['data_file']"
+        for forbidden, (variables, file) in itertools.product(([], [UNSHARE]), [
+            ({"COVERAGE_PROCESS_START": os.devnull, "COVERAGE_FILE": "out/data"}, "environ['COVERAGE_FILE']"),
+            ({"COVERAGE_PROCESS_CONFIG": settings}, in_settings),
+            ({"LLVM_PROFILE_FILE": "out/data"}, "environ['LLVM_PROFILE_FILE']"),
         ]):
-            with self.subTest(name, forbidden=forbidden):
-                self.prepare(f"open(os.environ['{name}'] + '.1', 'w').write('measured')", "import os")
+            with self.subTest(file, forbidden=forbidden):
+                self.prepare(f"open({file} + '.1', 'w').write('measured')", "import base64, json; from os import environ")
                 self.variables = variables
                 self.chatroom("app.py", forbidden=forbidden)
                 self.assertEqual((self.folder / "out/data.1").read_text(), "measured")
