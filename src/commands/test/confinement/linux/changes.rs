@@ -24,7 +24,7 @@ type Layers = BTreeMap<PathBuf, Entry>;
 
 struct Snapshot {
     worker: u32,
-    /// The upper layers before the first run. All else was as it really is.
+    /// The upper and prepared layers before the first run. All else was as it really is.
     saved: BTreeMap<PathBuf, Original>,
     /// The upper layers before the present run.
     clean: Layers,
@@ -57,12 +57,19 @@ enum Contents {
 pub(super) fn watch(worker: u32) -> Box<dyn PrivateFiles> {
     let clean = read_layers(worker);
     let mut room = MAX_SAVED;
-    let saved = clean
+    let mut saved: BTreeMap<_, _> = clean
         .iter()
-        .map(|(path, entry)| (path.clone(), entry.save(&mut room)));
+        .map(|(path, entry)| (path.clone(), entry.save(&mut room)))
+        .collect();
+    for (path, entry) in read(worker, view::prepared_layers) {
+        let mut above = path.ancestors().filter_map(|folder| saved.get(folder));
+        if above.all(|folder| matches!(folder.contents, Contents::Real)) {
+            saved.entry(path).or_insert_with(|| entry.save(&mut room));
+        }
+    }
     Box::new(Snapshot {
         worker,
-        saved: saved.collect(),
+        saved,
         clean,
         open_files: open_files(worker),
     })
@@ -307,8 +314,14 @@ fn open_files(worker: u32) -> Vec<PathBuf> {
     files.map(|file| file.path).collect()
 }
 
-/// Lists a worker's upper layers. It leaves out logs, which every run would change, and none reads.
+/// Lists a worker's upper layers.
 fn read_layers(worker: u32) -> Layers {
+    read(worker, view::layers)
+}
+
+/// Lists the layers that `find` names. It leaves out logs, which every run would change, and none
+/// reads.
+fn read(worker: u32, find: fn(&Path) -> Vec<(PathBuf, PathBuf)>) -> Layers {
     let mut logs = open_for_writing(worker);
     logs.retain(|file| file.is_append_only);
     let is_log = |path: &Path, file: &Metadata| {
@@ -321,7 +334,7 @@ fn read_layers(worker: u32) -> Layers {
     let memory = PathBuf::from(format!("/proc/{worker}/root/.."));
     let device = memory.metadata().map(|memory| memory.dev()).ok();
     let mut layers = Layers::new();
-    for layer in view::layers(&memory) {
+    for layer in find(&memory) {
         let mut unread = vec![layer];
         while let Some((in_layer, path)) = unread.pop() {
             let metadata = match in_layer.symlink_metadata() {

@@ -28,8 +28,13 @@ const MEMORY: &str = "size=1g,mode=700";
 const MAX_COPIED: u64 = 4 << 20;
 /// The view's folder in that file system, which is the working directory meanwhile.
 const ROOT: &str = "root";
-/// The folder beside it in which a link with the name of each upper layer names its mount point.
+/// The folder beside it in which a link with the number of each overlay names its mount point.
 const POINTS: &str = "points";
+/// The folder beside it with each overlay's upper layer, by number.
+const UPPER: &str = "upper";
+/// Likewise for the layers of [`View::prepare_copy_up`]. They lie below the upper layers, so the
+/// search for changes after each run need not read them.
+const PREPARED: &str = "prepared";
 const NONE: Option<&str> = None;
 
 struct View {
@@ -84,15 +89,25 @@ pub(super) fn enter(scratch: &Path, shared: &[PathBuf]) -> io::Result<Vec<PathBu
 /// Returns the folders in a view's `memory` that hold its changes, each with the path for which it
 /// stands. A mount follows the one that it lies in.
 pub(super) fn layers(memory: &Path) -> Vec<(PathBuf, PathBuf)> {
+    let mut layers = vec![(memory.join(ROOT), PathBuf::from("/"))];
+    layers.extend(of_overlays(memory, UPPER));
+    layers
+}
+
+/// Like [`layers`], for the folders that hide the owners and modes of real ones, and never change.
+pub(super) fn prepared_layers(memory: &Path) -> Vec<(PathBuf, PathBuf)> {
+    of_overlays(memory, PREPARED)
+}
+
+fn of_overlays(memory: &Path, kind: &str) -> Vec<(PathBuf, PathBuf)> {
     let points = fs::read_dir(memory.join(POINTS)).into_iter().flatten();
     let layer = |link: fs::DirEntry| {
         Some((
-            memory.join(link.file_name()),
+            memory.join(kind).join(link.file_name()),
             fs::read_link(link.path()).ok()?,
         ))
     };
-    let mut layers = vec![(memory.join(ROOT), PathBuf::from("/"))];
-    layers.extend(points.flatten().filter_map(layer));
+    let mut layers: Vec<_> = points.flatten().filter_map(layer).collect();
     layers.sort_by(|(_, one), (_, other)| one.cmp(other));
     layers
 }
@@ -132,9 +147,9 @@ impl View {
         }
         let below = self.mounts_directly_below(real);
         if (self.is_root || below.is_empty())
-            && let Ok(upper) = self.overlay(real, &target)
+            && let Ok(number) = self.overlay(real, &target)
         {
-            symlink(real, Path::new(POINTS).join(upper))?;
+            symlink(real, Path::new(POINTS).join(number.to_string()))?;
             return below.iter().try_for_each(|point| self.add(point));
         }
         match fs::read_dir(real) {
@@ -182,23 +197,25 @@ impl View {
         self.add(Path::new("/dev/shm"))
     }
 
-    /// Mounts an overlay of `real`, and returns the name of its upper layer.
-    fn overlay(&mut self, real: &Path, target: &Path) -> io::Result<String> {
+    /// Mounts an overlay of `real`, and returns its number.
+    fn overlay(&mut self, real: &Path, target: &Path) -> io::Result<usize> {
         self.overlays += 1;
-        let upper = format!("upper-{}", self.overlays);
-        let work = format!("work-{}", self.overlays);
-        fs::create_dir(&upper)?;
-        fs::create_dir(&work)?;
+        let [upper, prepared, work] =
+            [UPPER, PREPARED, "work"].map(|kind| format!("{kind}/{}", self.overlays));
+        [&upper, &prepared, &work]
+            .into_iter()
+            .try_for_each(fs::create_dir_all)?;
         // The options can't hold every path.
         let lower = File::options()
             .read(true)
             .custom_flags(libc::O_PATH)
             .open(real)?;
-        if !self.is_root {
-            self.prepare_copy_up(real, upper.as_ref());
-        }
         self.imitate(real, &lower.metadata()?, upper.as_ref())?;
-        let lower = format!("/proc/self/fd/{}", lower.as_raw_fd());
+        let mut lower = format!("/proc/self/fd/{}", lower.as_raw_fd());
+        if !self.is_root {
+            self.prepare_copy_up(real, prepared.as_ref());
+            lower = format!("{prepared}:{lower}");
+        }
         let mount_with = |option: &str| {
             let options = format!("lowerdir={lower},upperdir={upper},workdir={work},{option}");
             let overlay = Some("overlay");
@@ -208,13 +225,13 @@ impl View {
         if !self.is_root || mount_with("redirect_dir=on").is_err() {
             mount_with("userxattr")?;
         }
-        Ok(upper)
+        Ok(self.overlays)
     }
 
-    /// Creates folders in an upper layer. Before a write, the kernel copies all folders on the way
-    /// there, but in a user namespace it can't copy those of other users, such as /var/www/html.
+    /// Creates folders in a layer above `real`. Before a write, the kernel copies all folders on the
+    /// way, but in a user namespace it can't copy those of other users, such as /var/www/html.
     /// To find them all would take too long, so this takes two levels, and the way to each home.
-    fn prepare_copy_up(&self, real: &Path, upper: &Path) {
+    fn prepare_copy_up(&self, real: &Path, layer: &Path) {
         if real.starts_with("/usr") || self.flags(real).contains(MsFlags::MS_RDONLY) {
             return;
         }
@@ -232,7 +249,7 @@ impl View {
         );
         for folder in folders {
             if let Ok(relative) = folder.strip_prefix(real) {
-                let copy = upper.join(relative);
+                let copy = layer.join(relative);
                 // If this fails, so does a write below that folder.
                 let _ = fs::create_dir_all(&copy)
                     .and_then(|()| self.imitate(&folder, &folder.metadata()?, &copy));
