@@ -58,19 +58,19 @@ EXAMPLE
 
     Simulate an upgrade from the last commit to your changes, using the data in a backup:
 
-        chatroom test bank.py --old HEAD --from bank.backup --deny-warnings
+        chatroom test bank.py --old HEAD --from bank.backup
 
 EXIT STATUS
-    0  no violation and, with --deny-warnings, no warnings except accepted ones
-    1  an invariant was violated, a handler failed, the new code breaks a task, a call was never
-       answered, or --deny-warnings turned a warning into a failure
+    0  no violation, and no error except accepted ones
+    1  a violation, such as a broken invariant or a failed handler; or an error: data was lost, or
+       something was not judged; or, with --deny-warnings, a warning
     2  the command line is wrong, or the application, the plan or the backup could not be loaded")]
 pub(crate) struct Test {
     /// The application: a Python file, or an executable built with chatroom-entity.
     #[arg(value_name = "APP")]
     application: PathBuf,
     /// The seeds: the first N, or from A up to but not including B. Each seed generates different
-    /// calls and faults.
+    /// calls and faults. Further seeds run if these miss a handler or an invariant.
     #[arg(long, value_parser = range, value_name = "N|A..B", default_value = "0..100")]
     seeds: Range<u64>,
     /// Replay the calls and faults that a failed test saved in this file. On a terminal, Python's
@@ -98,11 +98,10 @@ pub(crate) struct Test {
     /// How far into the future to simulate when starting from a backup. The default is 30d.
     #[arg(long, value_parser = horizon, value_name = "TIME", requires = "from")]
     horizon: Option<Duration>,
-    /// Exit with status 1 if there are warnings. A warning reports something that the test could
-    /// not check, or that may be wrong, such as a renamed field. Notes do not count as warnings.
+    /// Also fail on a warning, which is advice about a possible mistake. Notes never fail a test.
     #[arg(long)]
     deny_warnings: bool,
-    /// Accept all warnings with this name, or only those about one subject, as in
+    /// Accept all errors or warnings with this name, or only those about one subject, as in
     /// renamed-field:Order.total. May be repeated.
     #[arg(long, value_name = "NAME[:SUBJECT]")]
     accept: Vec<Acceptance>,
@@ -251,10 +250,7 @@ impl Test {
                 }
                 Ok(ExitCode::FAILURE)
             }
-            Verdict::Passed(mut summary) => {
-                for acceptance in &self.accept {
-                    summary.accept(acceptance.clone());
-                }
+            Verdict::Passed(summary) => {
                 let scope = match (&self.replay, seeds.end - seeds.start) {
                     (Some(path), _) => path.display().to_string(),
                     (None, 1) => "1 seed".into(),
@@ -265,8 +261,8 @@ impl Test {
                     is_python(&self.application),
                     columns,
                 )))?;
-                if self.deny_warnings && !summary.warnings_without_notes().is_empty() {
-                    print_line("failed: --deny-warnings allows no warning")?;
+                if let Some(reason) = summary.failure(self.deny_warnings) {
+                    print_line(format_args!("failed: {reason}"))?;
                     return Ok(ExitCode::FAILURE);
                 }
                 pass_on_warnings(&hide(summary.warnings().join("\n")))?;

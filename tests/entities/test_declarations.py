@@ -77,18 +77,29 @@ class Command(Project):
 
     def test_other_files_are_reported_and_can_be_named(self):
         files = {"counter.py": COUNTER, "tests/rules.py": FALSE, "tests/test_counter.py": "import missing"}
-        said = self.simulate(files, status=0)
+        said = self.simulate(files, status=1)
         self.assertIn("  0 invariants evaluated (0 times)\nnote: found no invariant", said)
-        self.assertIn("warning: tests/rules.py has declarations, and was not loaded", said)
+        self.assertIn("error: not judged: tests/rules.py has declarations, and was not loaded", said)
         said = self.simulate(files, "--tests", "tests/rules.py", status=1)
         self.assertIn("replay: chatroom test counter.py --tests tests/rules.py --replay", said)
         self.assertIn("typo.py", self.simulate(files, "--tests", "typo.py", status=2))
 
-    def test_a_found_file_that_needs_a_missing_module_stops_only_a_rehearsal(self):
-        files = {"counter.py": COUNTER, "before.py": COUNTER, "tests/test_counter.py": "import missing" + FALSE}
-        said = self.simulate(files, status=0)
-        self.assertIn("(No module named 'missing')", " ".join(said.split()))
-        self.assertIn("warning: tests/test_counter.py has declarations, and was not loaded", said)
+    def test_the_tests_of_another_application_need_not_be_loaded(self):
+        clock = COUNTER.replace("Counter", "Clock") + "# Like a counter.\n"
+        for others in [
+            {"clock.py": clock + FALSE},
+            {"clock.py": clock, "tests/test_clock.py": "# Like a counter." + FALSE},
+            {"tests/rules.py": FALSE.replace("False", "world.states(Clock)")},
+        ]:
+            with self.subTest(list(others)):
+                self.simulate({"counter.py": COUNTER, **others}, status=0)
+        self.simulate({"counter.py": COUNTER + "import clock", "clock.py": clock, "tests/test_clock.py": FALSE}, status=1)
+
+    def test_a_found_file_that_needs_a_missing_module_is_an_error(self):
+        files = {"counter.py": COUNTER + TRUE, "before.py": COUNTER, "tests/test_counter.py": "import missing" + FALSE}
+        said = " ".join(self.simulate(files, status=1).split())
+        self.assertRegex(said, "error: not judged: tests/test_counter.py has declarations.*No module named 'missing'")
+        self.simulate(files, "--accept=unused-declaration:tests/test_counter.py", status=0)
         self.assertIn("ModuleNotFoundError", self.simulate(files, "--old", "before.py", status=2))
         self.simulate({"counter.py": COUNTER, "test_counter.py": "import missing"}, status=2)
 
@@ -99,8 +110,8 @@ class Command(Project):
 
     def test_the_summary_counts_evaluations_and_names_an_idle_invariant(self):
         source = COUNTER.replace("+= 1", "+= 0") + TRUE + "@testing.invariant(Counter)\ndef idle(counter): ..."
-        said = self.simulate({"counter.py": source}, status=0)
-        self.assertIn("  1 invariant evaluated (2 times)\nwarning: not judged: the invariant idle was never evaluated", said)
+        said = self.simulate({"counter.py": source}, "--accept=invariant-not-evaluated:idle", status=0)
+        self.assertIn("  1 invariant evaluated (2 times)\n  accepted: invariant-not-evaluated:idle", said)
 
     def test_an_invariant_that_returns_something_unevaluated_fails(self):
         for lazy in ("(False for _ in 'a')", "map(bool, [0])", "__import__('asyncio').sleep(0)", "world.states"):

@@ -122,7 +122,7 @@ class Old(Command):
         self.write(REMINDER, ACT + "with open('app.log', 'a') as log: log.write('loaded')", "shop/app.py")
         self.shell("touch app.log")
         self.commit()
-        self.assertIn("the same code", self.shell("chatroom test shop/app.py --old HEAD --seeds 1 --share ."))
+        self.assertIn("the same code", self.shell("chatroom test shop/app.py --old HEAD --seeds 1 --share .", 1))
 
     def test_a_file_may_have_moved_and_is_named_as_in_git(self):
         self.write(REMINDER, "raise KeyError(7)", "before.py")
@@ -139,20 +139,20 @@ class Old(Command):
         self.commit()
         self.write(REMINDER.replace("+= 1", "+= print('from the folder') or 1"), name="HEAD/app.py")
         self.write(REMINDER + "def extra(self, ctx): ...")
-        said = self.shell("chatroom test app.py --old HEAD --rollback --seeds 3 --jobs 1 -s")
+        said = self.shell("chatroom test app.py --old HEAD --rollback --seeds 3 --jobs 1 -s --accept handler-never-succeeds")
         self.assertIn("from the folder", said)
         self.assertRegex(said, r"the old code had [1-9]\d* of these runs, and the new code [1-9]")
-        self.assertIn("never ran in the new code: Thing.extra\n", said)
+        self.assertIn("accepted: handler-never-succeeds:Thing.extra\n", said)
 
     def test_the_same_code_excuses_nothing(self):
         self.write(REMINDER)
         self.commit()
-        for old, label in [("HEAD", "warning: not judged"), ("app.py", "note")]:
-            said = self.shell(f"chatroom test app.py --old {old} --seeds 1")
+        for old, label, status in [("HEAD", "error: not judged", 1), ("app.py", "note", 0)]:
+            said = self.shell(f"chatroom test app.py --old {old} --seeds 1", status)
             self.assertIn(f"{label}: --old names the same code", said)
             self.assertNotIn('accept("same-code")', said)
-        self.assertNotIn("old code", self.shell("chatroom test app.py --old HEAD --seeds 2"))
-        self.write(REMINDER + "def extra(self, ctx): ...")
+        self.assertNotIn("old code", self.shell("chatroom test app.py --old HEAD --seeds 2", 1))
+        self.write(REMINDER + "# changed")
         self.assertNotIn("the same code", self.shell("chatroom test app.py --old HEAD --seeds 1"))
 
     def test_an_executable_has_no_revisions(self):
@@ -285,18 +285,18 @@ class Report(Command):
             testing.workload(lambda client: (client.get(Thing, "ann").act(), client.get(Thing, "bob").deny()))
             testing.at_rest(lambda world: True)
             """)
-        said, _, warning = self.shell("chatroom test app.py --seeds 2 --jobs 1").partition("warning: ")
+        accept = "--accept handler-never-succeeds --accept task-never-succeeds"
+        said, _, warning = self.shell(f"COLUMNS=200 chatroom test app.py --seeds 2 {accept}").partition("warning: ")
         self.assertRegex(warning, "^the task work failed although no mock did: TimeoutError")
         first, *facts = said.splitlines()
         calls, refused = re.match(r"no violation in 2 seeds: (\d+) calls \((\d+) refused\)", first).groups()
         self.assertEqual(int(calls), 2 * int(refused))
         self.assertEqual(facts, [
-            "  never ran: Thing.idle, task rest",
-            "  refused every time: Thing.deny",
-            "  never succeeded: task work",
             "  mocks that were never called: app.mail",
             "  mocks that never failed: app.pay (declare fails=TimeoutError, or fails=False)",
             "  1 invariant evaluated (2 times)",
+            "  accepted: handler-never-succeeds:Thing.deny, handler-never-succeeds:Thing.idle, "
+            "task-never-succeeds:rest, task-never-succeeds:work",
         ])
 
     def test_a_mock_that_may_fail_and_a_replay_get_no_advice_that_does_not_apply(self):

@@ -1,4 +1,4 @@
-"""Status 0 means safe to deploy: ordinary edits of a billing application, under `chatroom test --deny-warnings`."""
+"""Status 0 means safe to deploy: ordinary edits of a billing application, under `chatroom test`."""
 
 import shutil
 import subprocess
@@ -91,8 +91,8 @@ POLLS = {ANSWER: ANSWER + '    while answer["status"] != 201: time.sleep(100)\n'
 
 # What is replaced, the options that must each find it, and what they say.
 HARMFUL = [
-    ({"plan": "tier"}, [OLD, FROM], "warning: .* data in plan"),
-    ({"cents": "amount"}, [OLD, FROM], "warning: .* data in Line.cents.*version=2, upgrade="),
+    ({"plan": "tier"}, [OLD, FROM], "error: data lost: .* data in plan"),
+    ({"cents": "amount"}, [OLD, FROM], "error: data lost: .* data in Line.cents.*version=2, upgrade="),
     ({**UPGRADES_LINES, "['cents']": "['cent']"}, [FROM], "violates servable: .*KeyError"),
     ({"lines": "items"}, [BOTH], "has no map"),
     ({"total": "amount"}, [OLD, FROM], "total"),
@@ -103,10 +103,10 @@ HARMFUL = [
     ({"mail": "send_mail"}, [BOTH], "violates stuck"),
     ({'"dunning":': '"reminder":'}, [OLD, BOTH], r"violates no-exception: the task mail .*KeyError.*app.py:\d+"),
     ({'answer["id"]': 'answer["ID"]'}, [OLD, BOTH], "violates no-exception: the task charge .*KeyError"),
-    ({'answer["id"]': 'answer["ID"]'}, [FROM], r"warning: the task charge .*KeyError: 'ID' \(app.py:\d+\)"),
+    ({'answer["id"]': 'answer["ID"]'}, [FROM], r"error: not judged: the task charge .*KeyError: 'ID' \(app.py:\d+\)"),
     (OVERSLEEPS, [OLD, BOTH], "violates no-exception: the task mail .*no result within"),
     (POLLS, [OLD], "violates no-exception: the task charge .*no result within"),
-    (UNKNOWN_TEMPLATE, [OLD], "warning: the task mail .*KeyError: 'welcome'"),
+    (UNKNOWN_TEMPLATE, [OLD], "error: not judged: the task mail .*KeyError: 'welcome'"),
     ({"lambda text: {": "lambda text: int(text) and {", "str(bill.total)": "'nine'"}, [OLD], "charge"),
 ]
 HARMLESS = [
@@ -160,7 +160,7 @@ class Python(Rehearsals):
         for edits, ways, said in HARMFUL:
             for options in ways:
                 with self.subTest(edits=edits, options=options):
-                    self.assertRegex(self.rehearse(edits, *options, "--deny-warnings", status=1), said)
+                    self.assertRegex(self.rehearse(edits, *options, status=1), said)
 
     def test_harmless_edits_pass(self):
         for edits in HARMLESS:
@@ -169,17 +169,17 @@ class Python(Rehearsals):
 
     def test_a_task_that_raises_on_purpose_is_no_violation(self):
         self.assertNotIn("warning", self.rehearse(CHECKS_STATUS, *BOTH, old=CHECKS_STATUS, status=0))
-        said = self.rehearse(UNKNOWN_TEMPLATE, *BOTH, old=UNKNOWN_TEMPLATE, status=0)
-        self.assertRegex(said, "warning: not judged: the task mail .*KeyError.*\n.*task-never-succeeds:mail")
-        for edits, exception in [(CHECKS_STATUS, "OSError: status 500"), (UNKNOWN_TEMPLATE, "KeyError")]:
-            with self.subTest(edits):
-                self.assertRegex(self.rehearse(edits, *BOTH, status=0), f"warning: the task .*{exception}")
-                self.assertRegex(self.rehearse(edits, status=0), f"warning: the task .*{exception}")
+        said = self.rehearse(UNKNOWN_TEMPLATE, *BOTH, old=UNKNOWN_TEMPLATE, status=1)
+        self.assertRegex(said, "error: not judged: the task mail .*KeyError.*\n.*\n.*task-never-succeeds:mail")
+        for options in (BOTH, FROM, ()):
+            with self.subTest(options):
+                self.assertRegex(self.rehearse(CHECKS_STATUS, *options, status=0), "warning: the task .*status 500")
+        self.assertRegex(self.rehearse(UNKNOWN_TEMPLATE, status=0), "warning: the task .*KeyError")
 
-    def test_without_old_code_a_pending_task_that_never_passes_gets_a_warning(self):
+    def test_without_old_code_a_pending_task_that_never_passes_is_an_error(self):
         for edits, reason in [({'"dunning":': '"reminder":'}, "KeyError"), (OVERSLEEPS, "no result within")]:
             with self.subTest(edits):
-                self.assertRegex(self.rehearse(edits, *FROM, status=0), f"warning: the task mail .*{reason}")
+                self.assertRegex(self.rehearse(edits, *FROM, status=1), f"error: not judged: the task mail .*{reason}")
 
     def test_a_timeout_counts_only_against_the_deploy_that_causes_it(self):
         hurried = {**SLEEPS, "attempts=2": "attempts=2, timeout=30"}
@@ -198,7 +198,7 @@ class Python(Rehearsals):
                    "    def charged": "    @chatroom.internal\n    def give_up(self, ctx): ctx.cancel('mail')\n    def charged"}
         self.assertRegex(self.rehearse({**waits, **cancels}, *OLD, old=cancels, status=0), "warning: .*not ready")
 
-    def test_a_broken_task_that_needs_the_mocks_memory_gets_a_warning(self):
+    def test_a_broken_task_that_needs_the_mocks_memory_is_an_error(self):
         remembers = {
             "    return TEMPLATES": "    if not ledger.has_charge(): raise OSError('no charge')\n    return TEMPLATES",
             ANSWER: "    ledger.charge()\n" + ANSWER,
@@ -211,18 +211,18 @@ class Python(Rehearsals):
                          "def post(",
         }
         self.rehearse(remembers, *OLD, "--deny-warnings", old=remembers, status=0)
-        said = self.rehearse({**remembers, '"dunning":': '"reminder":'}, *OLD, old=remembers, status=0)
-        self.assertRegex(said, "warning: the task mail .*KeyError")
+        said = self.rehearse({**remembers, '"dunning":': '"reminder":'}, *OLD, old=remembers, status=1)
+        self.assertRegex(said, "error: not judged: the task mail .*KeyError")
         waits = {**remembers, "raise OSError('no charge')": "time.sleep(6000)"}
         self.rehearse(waits, *OLD, "--deny-warnings", old=waits, status=0)
         said = self.rehearse({**waits, "not ledger.has_charge()": "ledger.has_charge() != 'yes'"},
-                             *OLD, old=waits, status=0)
-        self.assertRegex(said, "warning: the task mail .*no result within")
+                             *OLD, old=waits, status=1)
+        self.assertRegex(said, "error: not judged: the task mail .*no result within")
 
-    def test_a_task_that_a_rollback_breaks_gets_a_warning(self):
+    def test_a_task_that_a_rollback_breaks_is_an_error(self):
         welcomes = {**UNKNOWN_TEMPLATE, '"receipt":': '"welcome":'}
-        said = self.rehearse(welcomes, *OLD, "--rollback", status=0, seeds="6")
-        self.assertRegex(said, "warning: a rollback breaks the task mail: KeyError")
+        said = self.rehearse(welcomes, *OLD, "--rollback", status=1, seeds="6")
+        self.assertRegex(said, "error: data lost: a rollback breaks the task mail: KeyError")
         self.rehearse({}, *OLD, "--rollback", *ACCEPTS_MAIL, old={'"dunning":': '"reminder":'}, status=0, seeds="6")
 
     def test_a_broken_task_fails_its_replay_until_it_is_mended(self):
@@ -232,15 +232,15 @@ class Python(Rehearsals):
         (self.folder / "app.py").write_text(BILLING)
         self.run_test(*hint, status=0)
 
-    def test_a_renamed_field_of_a_result_gets_a_warning(self):
+    def test_a_renamed_field_of_a_result_is_an_error(self):
         at_once = {", delay=3600": ""}
-        said = self.rehearse({**at_once, "number": "code"}, *OLD, old=at_once, status=0, seeds="12")
-        self.assertRegex(said, "warning: the result for Account.charged has data in (number|code)")
+        said = self.rehearse({**at_once, "number": "code"}, *OLD, old=at_once, status=1, seeds="12")
+        self.assertRegex(said, "error: data lost: the result for Account.charged has data in (number|code)")
 
     def test_a_run_in_the_survey_counts(self):
         said = self.rehearse({"def subscribe": "def look(self, ctx): ...\n    @chatroom.internal\n    def subscribe"},
-                             *FROM, "--horizon", "1s", status=0, seeds="1")
-        self.assertIn("never ran: Account.subscribe\n", said)
+                             *FROM, "--horizon", "1s", "--accept=handler-never-succeeds", status=0, seeds="1")
+        self.assertIn("accepted: handler-never-succeeds:Account.subscribe\n", said)
 
 
 class Rust(Rehearsals):
@@ -259,11 +259,11 @@ class Rust(Rehearsals):
         return self.run_test(self.programs / name, "--seeds", "2", "--deny-warnings", *options, status=status)
 
     def test_harmful_edits_fail(self):
-        for options, verdict in [(OLD, "violates no-exception"), (FROM, "warning")]:
+        for options, verdict in [(OLD, "violates no-exception"), (FROM, "error: not judged")]:
             with self.subTest(options):
                 said = self.rehearse("billing-renamed", options, 1)
-                self.assertRegex(said, "warning: .*lines has data in cents.*upgrade_item")
-                self.assertIn("warning: a stored Account has data in cents", said)
+                self.assertRegex(said, "error: data lost: .*lines has data in cents.*upgrade_item")
+                self.assertIn("error: data lost: a stored Account has data in cents", said)
                 self.assertIn("--accept renamed-field:Account.lines.cents", said)
                 self.rehearse("billing-renamed", [*options, "--accept=renamed-field:Account"], 0)
                 self.assertRegex(self.rehearse("billing-broken", options, 1), f"{verdict}: .*template")

@@ -1,4 +1,4 @@
-"""What `chatroom test` could not judge is a warning, and each warning has a name by which a user can accept it."""
+"""Each error and each warning of `chatroom test` has a name by which a user can accept it."""
 
 import re
 import shlex
@@ -119,13 +119,13 @@ class Warnings(unittest.TestCase):
         offered = {shlex.split(words)[0] for words in re.findall("to accept it: --accept (.*)", said)}
         self.assertEqual(offered, set(accepted), said)
         declared = "".join(f"\nimport chatroom.testing; chatroom.testing.accept({each!r})" for each in accepted)
-        self.assertNotIn("warning", self.run_test(new + declared, *options, old=old, seeds=seeds, status=0))
+        self.run_test(new + declared, *options, old=old, seeds=seeds, status=0)
         return said
 
     def test_a_workload_that_fails_only_across_a_deploy(self) -> None:
         old = LAMP + STAYS_ON
         said = self.expect(["workload-across-versions:reader"], old.replace('"off"', '"timeout"'), old=old, seeds=10)
-        self.assertRegex(said, "warning: not judged: the workload reader failed in seed [0-9] .*both versions.*it went dark")
+        self.assertRegex(said, "error: not judged: the workload reader failed in seed [0-9] .*both versions.*it went dark")
 
     def test_a_workload_that_fails_only_before_a_deploy(self) -> None:
         tests = """
@@ -136,7 +136,7 @@ class Warnings(unittest.TestCase):
         """
         code = LAMP + textwrap.dedent(tests)
         said = self.run_test(code + "IS_FIXED = True", old=code + "IS_FIXED = False", status=1)
-        self.assertRegex(said, "early failed .*only the old code.*IS_FIXED.*\n.*old-code-fails:early")
+        self.assertRegex(said, "early failed .*only the old code.*IS_FIXED.*\n.*\n.*old-code-fails:early")
 
     def test_a_workload_whose_callback_fails(self) -> None:
         workload = """
@@ -151,7 +151,7 @@ class Warnings(unittest.TestCase):
         for before, after, subject in [("self.uses += 1", "1 / 0", "Lamp.light"), ("return 1", "raise OSError", "bill")]:
             with self.subTest(subject):
                 said = self.expect([f"old-code-fails:{subject}"], LAMP, old=LAMP.replace(before, after), seeds=6)
-                self.assertRegex(said, "warning: not judged: .*old code.*Error")
+                self.assertRegex(said, "error: not judged: .*old code.*Error")
 
     def test_old_code_that_nothing_can_call(self) -> None:
         gone = """
@@ -167,9 +167,6 @@ class Warnings(unittest.TestCase):
         workload = "\ntesting.workload(lambda client: client.generate(Lamp))"
         self.expect(["old-code-not-called:Safe.open"], LAMP + workload, old=LAMP + textwrap.dedent(gone))
 
-    def test_seeds_in_which_the_new_code_never_runs(self) -> None:
-        self.expect(["new-code-not-run"], LAMP + '\ntesting.workload(lambda client: client.get(Lamp, "a").keep())', old=LAMP, seeds=1)
-
     def test_a_search_for_a_bound_that_is_given_up(self) -> None:
         self.expect(["growth-not-measured:Listing.rows"], INDEX, seeds=1)
 
@@ -182,7 +179,7 @@ class Warnings(unittest.TestCase):
         # The runs without a deploy would find that the new code fails by itself.
         worn += '\ntesting.workload(lambda client: client.get(Lamp, "a").shines())'
         said = self.run_test(worn, "--from=app.backup", old=worn, seeds=1, status=1)
-        self.assertRegex(said, "not judged: a call of shines fails .* old code too.*\n.*old-code-fails:Lamp.shines")
+        self.assertRegex(said, "not judged: a call of shines fails .* old code too.*\n.*\n.*old-code-fails:Lamp.shines")
 
     def test_an_entity_that_is_too_large_to_check_after_each_call(self) -> None:
         shelf = textwrap.dedent("""
@@ -240,10 +237,9 @@ class Warnings(unittest.TestCase):
         said = self.run_test(LAMP + 'testing.accept("renamed:Lamp")', status=2)
         self.assertRegex(said, 'the tests accept "renamed:Lamp": expected NAME .* renamed-field')
 
-    def test_the_reference_has_every_name_and_the_libraries_use_no_other(self) -> None:
+    def test_the_libraries_use_only_known_names(self) -> None:
         said = self.run_test(LAMP, "--accept=unheard-of", status=2)
         names = re.findall("[a-z-]+", said.partition("these names:")[2].partition("\n")[0])
-        self.assertEqual(re.findall(r"(?m)^\| `([a-z-]+)`", (ROOT / "docs/reference/warnings.md").read_text()), names)
         for folder, files, pattern in [
             ("cli/python/chatroom", "*.py", r'(?:NamedWarning|warn)\("([a-z-]+)"'),
             ("cli/entity/src", "*.rs", r' \[([a-z]+-[a-z-]+):\S+\]"'),

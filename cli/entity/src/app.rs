@@ -111,10 +111,9 @@ impl App {
         self
     }
 
-    /// Accepts a warning of `chatroom test`, so that `--deny-warnings` lets it pass. The report
-    /// prints what to pass here, such as `"renamed-field:Order.total"`. Omit the field to cover all
-    /// fields of the type, or pass only the warning's name to cover every occurrence. An unknown
-    /// name fails the test.
+    /// Accepts an error or a warning of `chatroom test`, so that it fails no test. The report prints
+    /// what to pass here, such as `"renamed-field:Order.total"`. Omit the field to cover all fields
+    /// of the type, or pass only the name to cover every occurrence. An unknown name fails the test.
     pub fn accept_warning(mut self, warning: &str) -> Self {
         self.simulation.accepted.push(warning.to_owned());
         self

@@ -33,7 +33,8 @@ use std::time::Duration;
 /// `chatroom` is taken from the environment variable `CHATROOM_TEST_BINARY`, or else from `PATH`.
 ///
 /// # Panics
-/// Panics with the simulator's report if it finds a violation or can't run.
+/// Panics with the simulator's report if it finds a violation, has an error that the application
+/// does not [accept](crate::App::accept_warning), or can't run.
 #[track_caller]
 pub fn simulate(executable: impl AsRef<Path>, seeds: u64) {
     Rehearsal::new(executable).summary(seeds);
@@ -54,10 +55,10 @@ pub fn simulate(executable: impl AsRef<Path>, seeds: u64) {
 ///   The test therefore can't detect that a deploy has changed an idempotency key. Where both
 ///   versions must get the same answer, compute it from the request alone.
 /// - An `at_rest` invariant that fails after it has read `world.memory` is *set aside*: the summary
-///   shows a warning instead of a violation. Keep such checks in separate invariants.
+///   shows an error that you can accept, instead of a violation. Keep such checks in separate invariants.
 /// - `world.calls` omits calls that the entity's `Call` enum can't deserialize. If such a call
 ///   succeeded on the other version, an invariant that has read that type's calls is also set
-///   aside, with a warning.
+///   aside.
 ///
 /// A rehearsal deserializes every stored state, but a `LazyMap` item only when a handler or an
 /// invariant asks for it. If a map's value type has changed, add an invariant that iterates over
@@ -95,7 +96,7 @@ impl Rehearsal {
             .with(format!("{}ms", time.as_millis()))
     }
 
-    /// Makes a warning fail the test, as `--deny-warnings` does, unless the application
+    /// Makes a warning fail the test too, as `--deny-warnings` does, unless the application
     /// [accepts](crate::App::accept_warning) it.
     pub fn deny_warnings(self) -> Self {
         self.with("--deny-warnings")
@@ -104,7 +105,7 @@ impl Rehearsal {
     /// Runs this number of seeds, and prints the summary with its warnings.
     ///
     /// # Panics
-    /// Panics with the simulator's report if it finds a violation or can't run.
+    /// As for [`simulate`].
     #[track_caller]
     pub fn run(self, seeds: u64) {
         print!("{}", self.summary(seeds));

@@ -9,7 +9,7 @@ use super::{Test, is_python};
 use chatroom_agents::Composition;
 use chatroom_run::Program;
 use chatroom_sim::plan::Plan;
-use chatroom_sim_entities::{ApplicationTest, Backup, Counterexample, Summary};
+use chatroom_sim_entities::{ApplicationTest, Backup, Counterexample, Finding, Summary};
 use std::io::IsTerminal;
 use std::num::NonZero;
 use std::ops::Range;
@@ -52,7 +52,7 @@ impl Search<'_> {
         });
         let verdict = found.map(|found| match found {
             Some(found) => Verdict::Violated(found.into()),
-            None => Verdict::Passed(test.summary().into()),
+            None => Verdict::Passed(self.summary(&test).into()),
         });
         self.close(test, &capture, verdict.is_err());
         verdict
@@ -96,7 +96,7 @@ impl Search<'_> {
                 return Err(error);
             }
         }
-        let mut summary = test.summary();
+        let mut summary = self.summary(&test);
         if let Some(old) = self.old
             && old.is_same_as(&self.options.application)
         {
@@ -108,7 +108,7 @@ impl Search<'_> {
             }
         }
         if let Some(backup) = &self.backup {
-            backup.add_findings(seeds.clone(), &mut summary);
+            backup.add_findings(&mut summary);
         }
         for verdict in helped {
             match verdict? {
@@ -117,6 +117,12 @@ impl Search<'_> {
             }
         }
         self.show(self.passed_on(&capture));
+        test.continue_from(summary);
+        if let Some(found) = self.try_further(&mut test, &capture, seeds).transpose() {
+            self.close(test, &capture, found.is_err());
+            return Ok(Verdict::Violated(found?.into()));
+        }
+        let mut summary = test.summary();
         self.progress.set("filling collections that grow", None);
         let overflow = test.find_overflow(&mut summary);
         // Thousands of further calls would bury what the seeds have printed.
@@ -126,6 +132,36 @@ impl Search<'_> {
             Some(found) => Verdict::Violated(found.into()),
             None => Verdict::Passed(summary.into()),
         })
+    }
+
+    /// Returns a test's summary, with what the command line accepts.
+    fn summary(&self, test: &ApplicationTest) -> Summary {
+        let mut summary = test.summary();
+        for acceptance in &self.options.accept {
+            summary.accept(acceptance.clone());
+        }
+        summary
+    }
+
+    /// Runs further seeds for what `seeds` have not reached. They run one by one, so that the report
+    /// does not depend on the number of threads.
+    fn try_further(
+        &self,
+        test: &mut ApplicationTest,
+        capture: &Capture,
+        seeds: &Range<u64>,
+    ) -> io::Result<Option<Counterexample>> {
+        while let Some(seed) = test.further_seed(seeds) {
+            self.progress
+                .set("running further seeds for what was not reached", None);
+            if let Some(finding) = test.find(seed).transpose()
+                && let Some(found) = self.shrink(test, capture, finding)?
+            {
+                return Ok(Some(found));
+            }
+            self.show(self.passed_on(capture));
+        }
+        Ok(None)
     }
 
     /// Returns how many seeds may run at once. Seeds whose code shares a file or a port would fail
@@ -281,20 +317,12 @@ impl Search<'_> {
                 if !turns.fail(trial) {
                     break;
                 }
-                self.show_last_words(capture, finding.is_err());
-                let shrunk = finding.and_then(|finding| {
-                    let Counterexample { plan, property, .. } = finding.unshrunk();
-                    let activity = format!("shrinking seed {}, which failed {property}", plan.seed);
-                    self.progress.announce(&activity);
-                    test.shrink(finding)
-                });
+                let shrunk = self.shrink(test, capture, finding);
                 if !matches!(shrunk, Ok(None)) {
                     turns.end();
                     self.workers.stop();
                     return shrunk;
                 }
-                // The runs for shrinking would bury what the others print.
-                capture.take();
             }
             turns.pass(trial, self.passed_on(capture), |trial, printed| {
                 self.show(printed);
@@ -302,6 +330,24 @@ impl Search<'_> {
             });
         }
         Ok(None)
+    }
+
+    /// Returns `None` if shrinking shows the finding to be harmless.
+    fn shrink(
+        &self,
+        test: &mut ApplicationTest,
+        capture: &Capture,
+        finding: io::Result<Finding>,
+    ) -> io::Result<Option<Counterexample>> {
+        self.show_last_words(capture, finding.is_err());
+        let finding = finding?;
+        let Counterexample { plan, property, .. } = finding.unshrunk();
+        let activity = format!("shrinking seed {}, which failed {property}", plan.seed);
+        self.progress.announce(&activity);
+        let shrunk = test.shrink(finding)?;
+        // The runs for shrinking would bury what the others print.
+        capture.take();
+        Ok(shrunk)
     }
 
     /// Ends a test's workers, and shows their last words.

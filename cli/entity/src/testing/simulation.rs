@@ -157,7 +157,7 @@ impl Simulation {
     pub(crate) fn set_workload(&mut self, step: impl Fn(&mut Workload, &mut Random) + 'static) {
         if self.workload.replace(Box::new(step)).is_some() {
             self.warning = Some(
-                "`App::workload` was called again, and only the last one is used [unused-declaration:workload]",
+                "`App::workload` was called again, and only the last one is used: make one workload of them [unused-declaration:workload]",
             );
         }
     }

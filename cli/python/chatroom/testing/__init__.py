@@ -13,12 +13,11 @@ loads `test_bank.py`, `bank_test.py` and `bank_tests.py`, where `-` and `_` coun
 application's directory, and everything under a `tests` or `test` subdirectory. If the application is in a package, it
 also searches the parent directories up to the one that contains the package, or its `src`. A `test_bank.py` next to the
 application is always loaded. Any other file is loaded only if it contains a declaration, and is not next to a different
-`bank.py` that defines entities. If such a file imports a missing module, it is skipped with a warning, except with
-`--old` or `--from`.
+`bank.py` that defines entities. If such a file imports a missing module, the test fails.
 
-Declarations are also collected from every module that these files import, and from each file passed to `--tests`. You
-get a warning about any other file in those places, or in the current directory's `tests`, that seems to have
-declarations for the application.
+Declarations are also collected from every module that these files import, and from each file passed to `--tests`. The
+test fails if any other file in those places, or in the current directory's `tests`, has declarations for the
+application, unless you `accept` that.
 
 **Randomness and time.** The seed determines `random`, `secrets`, `os.urandom`, `uuid.uuid4`, `datetime.now`, and
 `time.time`, `monotonic` and `perf_counter`. As on real servers, their values differ when a call is retried, while

@@ -26,7 +26,7 @@ _SEARCH_PATH = "_ENTITY_TEST_SEARCH_PATH"
 
 
 class Violation(AssertionError):
-    """`chatroom test` has found a bug. The message is its report."""
+    """`chatroom test` has found a bug or lost data, or could not judge something. The message is its report."""
 
 
 def simulate(
@@ -47,9 +47,9 @@ def simulate(
 ) -> str:
     """Runs `chatroom test` on an application file, for a number or range of `seeds`, or to `replay` a failure.
 
-    Returns the report if all runs pass, and turns its notes and warnings into Python warnings. Raises `Violation`
-    if a run fails, and `RuntimeError` if the test can't run. It looks for the program `chatroom` in the
-    interpreter's environment, then on the `PATH`.
+    Returns the report if the test passes, and turns its notes and warnings into Python warnings. Raises `Violation`
+    if a run fails, or for an error that the tests do not `accept`, and `RuntimeError` if the test can't run. It looks
+    for the program `chatroom` in the interpreter's environment, then on the `PATH`.
 
     `grid` is a grid file with the agents that the entities ask. `old` is the file or the git revision from which to
     simulate a deploy, and `backup` corresponds to `--from`. A duration is a number of seconds, a `timedelta`, or a

@@ -18,6 +18,7 @@ from ._suite import SUITE
 EXPECTED = "_ENTITY_TEST_DECLARATIONS"
 _DECLARATION = re.compile(r"(?:\btesting\.|@(?:\w+\.)?)(?:invariant|at_rest|workload|mock|accept)\b(?!\.)")
 _ENTITY = re.compile(r"@(?:\w+\.)?entity\b")
+_USE_OF_TYPE = re.compile(r"\b(?:invariant|states|calls|get|generate)\(\s*(?:\w+\.)*[A-Z]")
 _IMPORT = re.compile(r"^\s*(?:from|import) (.*)", re.MULTILINE)
 _SIMULATE = re.compile(r"\bsimulate\(")
 # The error for which each file was left out.
@@ -49,22 +50,19 @@ def load_usable_tests(application: Path) -> None:
             _OBSTACLES[file] = str(error)
 
 
-def obstacle(file: Path) -> str:
-    """Returns why `load_usable_tests` has left out a file, as the end of a sentence. Otherwise it is empty."""
-    return f" ({_OBSTACLES[file]})" if file in _OBSTACLES else ""
-
-
-def overlooked(application: Path, type_names: Iterable[str]) -> list[Path]:
-    """Returns the files nearby that seem to have declarations for the application, and are not loaded."""
+def overlooked(application: Path, type_names: Iterable[str]) -> dict[Path, str]:
+    """Returns the files nearby that have declarations for the application and are not loaded, each with a remedy."""
     names = "|".join(map(re.escape, [application.stem, *type_names]))
-    files = []
+    files = {file: f"install what it imports ({error})" for file, error in _OBSTACLES.items()}
     for file in dict.fromkeys([*_near(application), *_in_test_folders(Path.cwd())]):
         text = _text(file)
         # The test runner gets to such a file by itself.
         has_own_run = EXPECTED in os.environ and _SIMULATE.search(text)
-        is_related = re.search(rf"\b(?:{names})\b", text) or not (SUITE.invariants or SUITE.at_rest)
-        if _declares(text) and is_related and not has_own_run and not loaded_from(file) and _declares_itself(text):
-            files.append(file)
+        if not _declares(text) or has_own_run or loaded_from(file) or not _declares_itself(text):
+            continue
+        may_be_only_checks = not (SUITE.invariants or SUITE.at_rest or _USE_OF_TYPE.search(text))
+        if (re.search(rf"\b(?:{names})\b", text) or may_be_only_checks) and not _is_for_another(file, application):
+            files.setdefault(file, "import it in the tests, or name it with --tests")
     return files
 
 
@@ -139,6 +137,14 @@ def _is_for(file: Path, application: Path) -> bool:
     if not _is_named_after(file, application.stem):
         return False
     return file.parent == application.parent or not _ENTITY.search(_text(file.with_name(application.name)))
+
+
+def _is_for_another(file: Path, application: Path) -> bool:
+    """Whether a file is another application, or is named after one."""
+    if _ENTITY.search(text := _text(file)):
+        return application.stem not in re.findall(r"\w+", " ".join(_IMPORT.findall(text)))
+    namesakes = [other for other in _near(application) if _is_named_after(file, other.stem)]
+    return any(_ENTITY.search(_text(other)) and not loaded_from(other) for other in namesakes)
 
 
 def _is_named_after(file: Path, module: str) -> bool:

@@ -158,11 +158,11 @@ def mock(target: str, *, fails: Failure | tuple[Failure, ...] | Literal[False] |
 
 
 def accept(warning: str) -> None:
-    """Accepts a warning of `chatroom test`, so that `--deny-warnings` lets it pass. Call it at the top level.
+    """Accepts an error or a warning of `chatroom test`, so that it fails no test. Call it at the top level.
 
     The report prints what to pass, such as `"renamed-field:Order.total"`. Omit the field to cover all fields of the
-    type, or pass only the warning's name to cover every occurrence. An unknown name is an error, and an acceptance that
-    matches no warning gets a note. In a deploy, only the new version's tests can accept warnings.
+    type, or pass only the name to cover every occurrence. An unknown name stops the test, and an acceptance that
+    matches nothing gets a note. In a deploy, only the new version's tests can accept anything.
     """
     if not isinstance(warning, str):
         raise TypeError(f'accept of {_name(warning)}: expected a text, as in accept("renamed-field:Order.total")')

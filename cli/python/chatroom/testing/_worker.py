@@ -26,7 +26,7 @@ from .._entities.warning import NamedWarning
 from .._startup import restore_path
 from ._deadline import DEADLINE, Killed
 from ._debugger import DEBUGGER, NoDebugger
-from ._discovery import EXPECTED, load_tests, obstacle, overlooked
+from ._discovery import EXPECTED, load_tests, overlooked
 from ._explain import explain
 from ._files import REFUSED, watch_files
 from ._forks import FORKS
@@ -184,11 +184,10 @@ def _answer_all(new: Version, simulator: _Simulator) -> None:
 
 
 def _unloaded_files(new: Version, old: Version | None) -> Iterator[NamedWarning]:
-    for file in overlooked(new.file, new.code.types):
+    for file, remedy in overlooked(new.file, new.code.types).items():
         if old is None or not old.has_loaded(file):
             path = os.path.relpath(file)
-            text = f"{path} has declarations, and was not loaded: import it in the tests, or name it with --tests"
-            yield NamedWarning("unused-declaration", path, text + obstacle(file))
+            yield NamedWarning("unused-declaration", path, f"{path} has declarations, and was not loaded: {remedy}")
 
 
 def _configure(line: str) -> bool:

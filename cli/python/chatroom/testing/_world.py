@@ -108,7 +108,7 @@ class World(Snapshot):
             assert surplus(world) == surplus(world.start)
         ```
 
-        In a run from a backup, a failing invariant causes only a warning if it has read calls, events, a mock or
+        In a run from a backup, a failing invariant is set aside as not judged if it has read calls, events, a mock or
         several types without also reading `start`.
         """
         self._reads.has_start = True
@@ -118,7 +118,7 @@ class World(Snapshot):
         """Returns the clients' calls to a type, or to one of its handlers. They may have run in another order.
 
         With `--old`, the list omits the calls that one of the versions does not understand. If an omitted call
-        succeeded, a failing invariant that reads that type's calls causes only a warning. A run from a backup includes
+        succeeded, a failing invariant that reads that type's calls is set aside too. A run from a backup includes
         the clients' calls that were waiting in a mailbox.
         """
         kind = type_of(entity)

@@ -4,13 +4,11 @@ use super::samples::Samples;
 use super::shapes::Outline;
 use super::summary::DryRuns;
 use super::survey::{Findings, Surveyor, Suspect};
-use super::warning::{Name, Warning};
 use super::{ApplicationTest, Summary};
 use crate::message::Address;
 use chatroom_agents::backup::Manifest;
 use chatroom_agents::backup::saved::{SavedEntities, SavedEntity};
-use std::collections::BTreeMap;
-use std::ops::Range;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::{fmt, io};
@@ -120,19 +118,19 @@ impl Backup {
         self.suspects().len()
     }
 
-    /// Adds to a summary what the survey has noticed, and what these seeds leave out.
-    pub fn add_findings(&self, seeds: Range<u64>, summary: &mut Summary) {
+    /// Adds to a summary what the survey has noticed.
+    pub fn add_findings(&self, summary: &mut Summary) {
         for note in &self.notes {
             summary.note(format!("the backup says: {note}"));
         }
         if let Some(survey) = self.surveyed() {
             survey.findings.add_to(summary, self.count);
-            if let Some(text) = survey.samples.shortfall(seeds) {
-                summary
-                    .warnings
-                    .add(Warning::new(Name::ShapesLeftOut, "", text));
-            }
         }
+    }
+
+    /// Returns a sentence if the `sampled` entities lack a shape of the data.
+    pub(super) fn shortfall(&self, sampled: &BTreeSet<Address>) -> Option<String> {
+        self.surveyed()?.samples.shortfall(sampled)
     }
 
     pub(super) fn dry_runs(&self) -> Option<&DryRuns> {

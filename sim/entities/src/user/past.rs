@@ -3,7 +3,8 @@
 //! No restore runs: the simulator recreates a sample with calls of its own. Handlers then see the
 //! backup's log time, date, callers, and ids of tasks and deferred calls. Three in four keys of
 //! the plan's calls are replaced by keys of the sample, 15% of the seeds have no calls from clients,
-//! and in 40% a deploy comes at once. With `--old`, every fourth seed begins empty.
+//! and in 40% a deploy comes at once. Every fourth seed begins empty with `--old`, and so does every
+//! fourth of the further seeds that close gaps.
 //!
 //! A call to an entity that the backup has and the sample lacks is *withheld*, as if it were very
 //! slow. The run is then repeated with those entities, up to four times and up to 60 entities. A
@@ -150,8 +151,10 @@ impl ApplicationTest {
     /// Lets a generated plan begin with its seed's sample, if there is a backup.
     pub(super) fn add_past(&self, plan: &mut Plan) {
         let choice = Choice::seed(plan.seed).on("past");
-        // Only a run that begins empty can check the invariants that know no past.
-        let begins_empty = self.worker.has_old() && plan.seed % 4 == 3;
+        // Only a run that begins empty can check the invariants that know no past, or reach a timer
+        // beyond the horizon.
+        let may_begin_empty = self.worker.has_old() || self.summary.further_seeds > 0;
+        let begins_empty = may_begin_empty && plan.seed % 4 == 3;
         let Some(backup) = self.backup.as_ref().filter(|_| !begins_empty) else {
             return;
         };

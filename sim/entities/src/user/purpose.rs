@@ -20,8 +20,8 @@ pub(super) fn set(plan: &mut Plan, violated: Option<&str>) {
 }
 
 impl ApplicationTest {
-    /// Warns if the application does not declare what a passing plan was saved for. An invariant
-    /// that is declared and never evaluated has a warning of its own.
+    /// Warns if the application does not declare what a passing plan was saved for. One that
+    /// is declared need not be evaluated, since the fix may be to refuse the plan's calls.
     pub(super) fn warn_of_lost_invariant(&mut self, plan: &Plan) {
         let (Some(name), Some(coverage)) = (plan.saved_for(), self.coverage()) else {
             return;

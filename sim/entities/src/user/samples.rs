@@ -9,7 +9,6 @@ use crate::message::Address;
 use chatroom_sim::random::Choice;
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
 use std::sync::Arc;
 
 /// How many features, and how many of their combinations, are counted for each type.
@@ -191,28 +190,24 @@ impl Samples {
         sample
     }
 
-    /// Returns a warning if these seeds leave out a feature.
-    pub(super) fn shortfall(&self, seeds: Range<u64>) -> Option<String> {
-        let round = self.len().div_ceil(self.per_seed());
-        // Twice as many seeds include a whole round.
-        let reached = seeds.take(2 * round).flat_map(|seed| self.turn(seed));
-        let reached = reached
-            .filter(|index| *index < self.needed)
-            .collect::<BTreeSet<_>>()
-            .len();
-        (reached < self.needed).then(|| {
-            let needed = self.needed;
-            let enough = self.needed.div_ceil(self.per_seed());
-            format!(
-                "the seeds began with {reached} of the {needed} entities that stand for the shapes of the backup's data: use --seeds {enough} for all"
-            )
-        })
+    /// Returns a sentence if the `sampled` entities leave out a feature.
+    pub(super) fn shortfall(&self, sampled: &BTreeSet<Address>) -> Option<String> {
+        let needed = self.needed;
+        let all = self.representatives[..needed].iter();
+        let mut left_out = all.filter(|address| !sampled.contains(address));
+        let first = left_out.next()?;
+        let count = 1 + left_out.count();
+        let enough = needed.div_ceil(self.per_seed());
+        Some(format!(
+            "no run had {count} of the {needed} entities that stand for the shapes of the backup's data, such as {first}: use --seeds {enough} for all that fit into a run"
+        ))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::ops::Range;
 
     /// Entity `n` has the feature `n / 10`, and entity 777 has one of its own.
     fn feature_counts(keys: Range<u64>) -> FeatureCounts {
@@ -235,15 +230,17 @@ mod tests {
         let sampled = (0..100).flat_map(|seed| samples.of(seed));
         let features = sampled.map(|address| address.key.parse::<u64>().unwrap() / 10);
         assert_eq!(features.into_iter().collect::<BTreeSet<_>>().len(), 300);
-        assert_eq!(samples.shortfall(0..75), None);
-        assert_eq!(samples.shortfall(u64::MAX / 8..u64::MAX), None);
-        let warning = samples.shortfall(0..74).unwrap();
-        assert!(warning.contains("296 of the 300") && warning.contains("--seeds 75"));
+        let shortfall = |seeds: Range<u64>| {
+            samples.shortfall(&seeds.flat_map(|seed| samples.of(seed)).cloned().collect())
+        };
+        assert_eq!(shortfall(0..75), None);
+        let warning = shortfall(0..74).unwrap();
+        assert!(warning.contains("4 of the 300") && warning.contains("--seeds 75"));
     }
 
     #[test]
     fn nothing_is_sampled_if_every_entity_has_failed() {
         let samples = Samples::choose(FeatureCounts::default());
-        assert!(samples.of(3).is_empty() && samples.shortfall(0..1).is_none());
+        assert!(samples.of(3).is_empty() && samples.shortfall(&BTreeSet::new()).is_none());
     }
 }

@@ -3,6 +3,7 @@
 //! Whatever they could not judge, or have found doubtful, is a [warning](super::warning). A *note*
 //! is only worth knowing.
 
+mod gaps;
 mod verdict;
 
 use super::columns::wrap;
@@ -29,6 +30,8 @@ pub struct Summary {
     has_dropped_timers: bool,
     /// Whether any seed has run. A replay is not meant to reach all the code.
     pub(super) has_seeds: bool,
+    /// How many seeds have run beyond those that the user has asked for, to close [`gaps`].
+    pub(super) further_seeds: usize,
     /// Whether the new version has checked any run at rest, or `None` before the first run.
     pub(super) has_rested: Option<bool>,
     /// How many runs the old version has had, if there is one.
@@ -195,6 +198,7 @@ impl Summary {
         self.totals.repeats += other.totals.repeats;
         self.refusals += other.refusals;
         self.has_seeds |= other.has_seeds;
+        self.further_seeds += other.further_seeds;
         self.has_dropped_timers |= other.has_dropped_timers;
         self.has_rested = self.has_rested.max(other.has_rested);
         if let Some(runs) = other.old_runs {
@@ -280,6 +284,10 @@ impl Summary {
 
     fn facts(&self, is_python: bool) -> Vec<String> {
         let mut facts = Vec::new();
+        if self.further_seeds > 0 {
+            let further = counted(self.further_seeds as u64, "further seed");
+            facts.push(format!("this includes {further}, for what was not reached"));
+        }
         if self.old_runs.is_some() {
             let (old, new) = self.runs();
             facts.push(format!(
@@ -311,22 +319,10 @@ impl Summary {
             }
         };
         let coverage = self.coverage.as_ref();
-        let idle = self
-            .handlers()
-            .filter(|name| !self.endings.contains_key(*name));
-        if self.has_seeds {
-            list(&format!("never ran{}", self.place()), idle.collect(), "");
+        // With seeds, these are errors.
+        if !self.has_seeds {
+            list("never evaluated", self.idle_invariants().collect(), "");
         }
-        let ended = |is_so: fn(&BTreeSet<Ending>) -> bool| {
-            let handlers = self.endings.iter().filter(|(_, endings)| is_so(endings));
-            handlers.map(|(name, _)| &**name).collect::<Vec<_>>()
-        };
-        let refused = ended(|endings| endings.iter().eq([&Ending::Refusal]));
-        list("refused every time", refused, "");
-        let failed = ended(|endings| {
-            !endings.contains(&Ending::Success) && endings.contains(&Ending::Failure)
-        });
-        list("never succeeded", failed, "");
         let mocks = |is_so: fn(u64, u64) -> bool| {
             let mocks = coverage.iter().flat_map(|coverage| &coverage.mocks);
             let mocks = mocks.filter(|(_, (calls, failures))| is_so(*calls, *failures));

@@ -270,9 +270,12 @@ impl ApplicationTest {
                 self.compare_with_old(&call, &failed, &control, plan.seed)?
             } else {
                 // Nothing tells whether it has ever worked, or can work on this computer.
-                if failed.cause.is_exception()
-                    || !self.gets_through(code, &failed, history, plan.seed)?
+                if history.past.is_from_backup()
+                    && !failed.has_recovered
+                    && !self.gets_through(code, &failed, history, plan.seed)?
                 {
+                    self.warn_of_hopeless_task(&call, &failed.cause, "");
+                } else if failed.cause.is_exception() {
                     self.warn_of_task(&call, &failed.cause);
                 }
                 None
@@ -376,7 +379,9 @@ impl ApplicationTest {
             }
             Kind::Mock => false,
         };
-        if is_worse || is_new {
+        if is_worse || is_new && never_passes {
+            self.warn_of_hopeless_task(call, &failed.cause, ", unlike in the old code");
+        } else if is_new {
             self.warn_of_task(call, &failed.cause);
         } else if never_passes {
             self.warn_of_hidden_code(call, &failed.cause);
@@ -417,26 +422,28 @@ impl ApplicationTest {
     }
 
     fn warn_of_task(&mut self, TaskCall { function, .. }: &TaskCall, cause: &Cause) {
-        let exception = &cause.exception;
-        let text = if cause.is_own() {
-            format!(
-                "the task {function} failed although no mock did: {exception}; if that is meant, let it refuse or ask for a retry"
-            )
-        } else {
-            format!("the task {function} never gets through, unlike in the old code: {exception}")
-        };
+        let text = format!(
+            "the task {function} failed although no mock did: {}; if that is meant, let it refuse or ask for a retry",
+            cause.exception
+        );
         self.warn_at(cause, Warning::new(Name::TaskFails, function, text));
     }
 
     /// Warns of a task that fails in both versions. Its failure may hide one that the deploy adds.
-    fn warn_of_hidden_code(&mut self, TaskCall { function, .. }: &TaskCall, cause: &Cause) {
+    fn warn_of_hidden_code(&mut self, call: &TaskCall, cause: &Cause) {
         if cause.is_own() {
-            let text = format!(
-                "the task {function} never gets through, and fails in the old code too: {}",
-                cause.exception
-            );
-            self.warn_at(cause, Warning::new(Name::TaskNeverSucceeds, function, text));
+            self.warn_of_hopeless_task(call, cause, ", and fails in the old code too");
         }
+    }
+
+    /// Warns of a task of which no attempt with these arguments gets through.
+    fn warn_of_hopeless_task(&mut self, call: &TaskCall, cause: &Cause, comparison: &str) {
+        let function = &call.function;
+        let text = format!(
+            "the task {function} never gets through{comparison}: {}",
+            cause.exception
+        );
+        self.warn_at(cause, Warning::new(Name::TaskNeverSucceeds, function, text));
     }
 
     /// Keeps one warning for each place at which a task has failed.

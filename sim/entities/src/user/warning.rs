@@ -1,4 +1,5 @@
-//! Warnings: whatever a test could not judge, or has found doubtful without a violation.
+//! Warnings: whatever a test has found without a violation. One that tells of lost data, or of
+//! something that was not judged, is an *error*, and fails the test. The others are advice.
 //!
 //! Each has a stable *name*, and most have a *subject*, such as a type or a field. A user accepts
 //! warnings by these two. docs/reference/warnings.md lists them.
@@ -7,73 +8,109 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
-/// Declares the names, in the order of a report.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Class {
+    DataLost,
+    NotJudged,
+    Advice,
+}
+
+/// Declares the names by class, in the order of a report. A name has a remedy unless each of its
+/// sentences gives a more specific one.
 macro_rules! names {
-    (
-        not_judged { $($gap:ident = $gap_text:literal,)* }
-        doubts { $($doubt:ident = $doubt_text:literal,)* }
-    ) => {
+    ($($class:ident { $($name:ident = $text:literal $(=> $remedy:literal)?,)* })*) => {
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         pub(super) enum Name {
-            $($gap,)*
-            $($doubt,)*
+            $($($name,)*)*
         }
 
         impl Name {
-            const ALL: &[Self] = &[$(Self::$gap,)* $(Self::$doubt,)*];
+            const ALL: &[Self] = &[$($(Self::$name,)*)*];
 
             const fn as_str(self) -> &'static str {
                 match self {
-                    $(Self::$gap => $gap_text,)*
-                    $(Self::$doubt => $doubt_text,)*
+                    $($(Self::$name => $text,)*)*
                 }
             }
 
-            const fn is_judged(self) -> bool {
-                matches!(self, $(Self::$doubt)|*)
+            const fn class(self) -> Class {
+                match self {
+                    $($(Self::$name => Class::$class,)*)*
+                }
+            }
+
+            pub(super) fn remedy(self) -> Option<&'static str> {
+                match self {
+                    $($(Self::$name => None$(.or(Some($remedy)))?,)*)*
+                }
             }
         }
     };
 }
 
 names! {
-    not_judged {
+    DataLost {
+        RenamedField = "renamed-field",
+        UnknownType = "unknown-type"
+            => "keep the type until its entities are moved or deleted",
+        UnknownMap = "unknown-map"
+            => "keep the map until a handler has moved or cleared its items",
+        UnreadableItem = "unreadable-item"
+            => "raise the map's version in `ITEM_VERSIONS`, and write an `upgrade_item`",
+        DiscardedChange = "discarded-change"
+            => "do not change the state in a call that deletes the entity",
+        RollbackBreaksTask = "rollback-breaks-task"
+            => "first deploy a version that can run the task, and then one that starts it",
+    }
+    NotJudged {
+        UnusedDeclaration = "unused-declaration",
+        MockBypassed = "mock-bypassed",
         SameCode = "same-code",
-        NewCodeNotRun = "new-code-not-run",
-        OldCodeFails = "old-code-fails",
-        OldCodeNotCalled = "old-code-not-called",
+        NewCodeNotRun = "new-code-not-run"
+            => "add a workload that calls the new code",
+        OldCodeFails = "old-code-fails"
+            => "give the old code the files and mocks that it needs, unless the deploy fixes this failure",
+        OldCodeNotCalled = "old-code-not-called"
+            => "add a workload that calls it to the old version's tests",
         WriteRefused = "write-refused",
-        HandlerNeverSucceeds = "handler-never-succeeds",
-        TaskNeverSucceeds = "task-never-succeeds",
-        WorkloadAcrossVersions = "workload-across-versions",
-        WorkloadOnBackup = "workload-on-backup",
-        WorkloadCallbackFails = "workload-callback-fails",
-        WorkloadUnfinished = "workload-unfinished",
+        HandlerNeverSucceeds = "handler-never-succeeds"
+            => "add a workload that reaches it, with a caller and arguments that it accepts",
+        TaskNeverSucceeds = "task-never-succeeds"
+            => "fix the task or its mocks, or add a workload that starts it with arguments that it accepts",
+        WorkloadAcrossVersions = "workload-across-versions"
+            => "let the new code continue what the old code has begun, or the workload expect either version",
+        WorkloadOnBackup = "workload-on-backup"
+            => "give the workload keys of its own",
+        WorkloadCallbackFails = "workload-callback-fails"
+            => "fix the callback, or await its work in the workload",
+        WorkloadUnfinished = "workload-unfinished"
+            => "let the workload end earlier, and wait only for its calls and sleeps",
         InvariantSetAside = "invariant-set-aside",
         InvariantNotEvaluated = "invariant-not-evaluated",
-        NotCheckedAtRest = "not-checked-at-rest",
-        LargeEntity = "large-entity",
-        EntitiesLeftOut = "entities-left-out",
+        NotCheckedAtRest = "not-checked-at-rest"
+            => "use --from with a backup in which these entities have less work pending",
+        LargeEntity = "large-entity"
+            => "spread the items over more keys",
+        EntitiesLeftOut = "entities-left-out"
+            => "repair these entities, and take another backup",
         ShapesLeftOut = "shapes-left-out",
-        SurveyIncomplete = "survey-incomplete",
-        FailureNotConfirmed = "failure-not-confirmed",
-        FailsAfterHorizon = "fails-after-horizon",
-        GrowthNotMeasured = "growth-not-measured",
+        SurveyIncomplete = "survey-incomplete"
+            => "fix any failures first, or rehearse on a backup with less data",
+        FailureNotConfirmed = "failure-not-confirmed"
+            => "let the code cope with this entity as it is stored",
+        FailsAfterHorizon = "fails-after-horizon"
+            => "fix the failure, or simulate that far with a longer --horizon",
+        GrowthNotMeasured = "growth-not-measured"
+            => "keep the collection in a map, or test it against a small --limit state=SIZE",
     }
-    doubts {
+    Advice {
         TaskFails = "task-fails",
-        RollbackBreaksTask = "rollback-breaks-task",
-        RenamedField = "renamed-field",
         GeneratedDefault = "generated-default",
-        UnknownType = "unknown-type",
-        UnknownMap = "unknown-map",
-        UnreadableItem = "unreadable-item",
         UnboundedCollection = "unbounded-collection",
         SlowHandler = "slow-handler",
         AmbiguousType = "ambiguous-type",
         SharedAttribute = "shared-attribute",
         SharedConnection = "shared-connection",
-        DiscardedChange = "discarded-change",
         ValueReplaced = "value-replaced",
         ValueRetyped = "value-retyped",
         ValidationDropped = "validation-dropped",
@@ -81,8 +118,6 @@ names! {
         ValidatorRaised = "validator-raised",
         SerializerSkipped = "serializer-skipped",
         InvalidArgument = "invalid-argument",
-        UnusedDeclaration = "unused-declaration",
-        MockBypassed = "mock-bypassed",
         MockSignature = "mock-signature",
         Other = "other",
     }
@@ -180,13 +215,18 @@ impl Warning {
         &self.id.subject
     }
 
+    pub(super) fn is_error(&self) -> bool {
+        self.name().class() != Class::Advice
+    }
+
     /// Returns what it says, without its name.
     pub(super) fn sentence(&self) -> String {
-        if self.name().is_judged() {
-            self.text.clone()
-        } else {
-            format!("not judged: {}", self.text)
-        }
+        let label = match self.name().class() {
+            Class::DataLost => "data lost: ",
+            Class::NotJudged => "not judged: ",
+            Class::Advice => "",
+        };
+        format!("{label}{}", self.text)
     }
 }
 
@@ -253,6 +293,27 @@ mod tests {
                     assert!(printed.covers(&warning));
                 }
             }
+        }
+    }
+
+    #[test]
+    fn the_reference_lists_each_name_under_its_class() {
+        let page = include_str!("../../../../docs/reference/warnings.md");
+        let listed = |heading: &str| -> Vec<_> {
+            let mut sections = page.split("\n## ");
+            let section = sections.find(|section| section.starts_with(heading));
+            let rows = section.unwrap().lines();
+            rows.filter_map(|row| row.strip_prefix("| `")?.split('`').next())
+                .collect()
+        };
+        for (class, heading) in [
+            (Class::DataLost, "Errors: data lost"),
+            (Class::NotJudged, "Errors: not judged"),
+            (Class::Advice, "Warnings"),
+        ] {
+            let names = Name::ALL.iter().filter(|name| name.class() == class);
+            let names: Vec<_> = names.map(|name| name.as_str()).collect();
+            assert_eq!(listed(heading), names);
         }
     }
 

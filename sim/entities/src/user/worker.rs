@@ -458,8 +458,8 @@ impl Worker {
     }
 
     /// Checks that a version has not lost sight of stored data by renaming its type or map. A name
-    /// that is only gone may have been removed on purpose.
-    fn check_names(&self, code: Code, entity: &Address, version: &Version) -> Checked {
+    /// that is only gone may have been removed on purpose, so the user can accept that.
+    fn check_names(&mut self, code: Code, entity: &Address, version: &Version) -> Checked {
         let (other, name) = match code {
             Code::New => (Code::Old, "new"),
             Code::Old => (Code::New, "old"),
@@ -483,7 +483,30 @@ impl Worker {
                 );
             }
         }
+        if code == Code::New {
+            self.warn_of_removed_names(entity, version);
+        }
         Ok(())
+    }
+
+    fn warn_of_removed_names(&mut self, entity: &Address, version: &Version) {
+        let kind = &entity.kind;
+        if !self.greeting(Code::Old).kinds.contains(kind) {
+            return;
+        }
+        if !self.new.kinds.contains(kind) {
+            let text = format!("the new code has no type {kind}, so it can't reach {entity}");
+            return self.warn(Name::UnknownType, kind, text);
+        }
+        for (map, _) in version.maps.iter().filter(|(_, items)| !items.is_empty()) {
+            if self.maps(Code::Old, kind).contains(map) && !self.maps(Code::New, kind).contains(map)
+            {
+                let text = format!(
+                    "the new code has no map {kind}.{map}, so it can't reach those items of {entity}"
+                );
+                self.warn(Name::UnknownMap, &format!("{kind}.{map}"), text);
+            }
+        }
     }
 
     fn check_world(&mut self, code: Code, history: &History) -> Checked {
@@ -641,7 +664,7 @@ impl Application for Worker {
     fn stop_session(&mut self, Session { name, steps, .. }: &Session) {
         if *steps == MAX_STEPS {
             let text = format!(
-                "the workload {name} was stopped after {steps} steps, so the rest of it did not run: let it end earlier"
+                "the workload {name} was stopped after {steps} steps, so the rest of it did not run"
             );
             self.warn(Name::WorkloadUnfinished, name, text);
         }

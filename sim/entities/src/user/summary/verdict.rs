@@ -1,6 +1,8 @@
-//! Gathers a summary's warnings and notes, and sets apart the warnings that the user has accepted.
+//! Decides whether a test without a violation passes: only if the user has accepted each of its
+//! [errors](crate::user::warning). Both SDKs' `simulate` go by the exit status that follows from this.
 
-use super::{Ending, Summary};
+use super::{Summary, counted};
+use crate::user::Coverage;
 use crate::user::columns::wrap;
 use crate::user::warning::{Acceptance, Name, Warning};
 use std::collections::BTreeSet;
@@ -26,8 +28,7 @@ impl Summary {
     }
 
     /// Returns sentences that are worth knowing, and leave the verdict as it is.
-    #[must_use]
-    pub(crate) fn notes(&self) -> Vec<String> {
+    fn notes(&self) -> Vec<String> {
         let mut notes = Vec::new();
         let coverage = self.coverage.as_ref();
         if coverage.is_some_and(|coverage| coverage.invariants.is_empty()) {
@@ -46,22 +47,32 @@ impl Summary {
         notes
     }
 
-    /// Returns the notes, and then the warnings.
+    /// Returns the notes, and then the warnings that the user has not accepted.
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
-        [self.notes(), self.warnings_without_notes()].concat()
+        let open = self.open_warnings().map(|warning| warning.to_string());
+        self.notes().into_iter().chain(open).collect()
     }
 
-    /// Returns sentences about what the runs have not judged, or what may be wrong, unless the user
-    /// has accepted it.
+    /// Returns why the test fails although it has found no violation, if it does.
     #[must_use]
-    pub fn warnings_without_notes(&self) -> Vec<String> {
-        let warnings = self.all_warnings();
-        let open = warnings.iter().filter(|warning| !self.accepts(warning));
-        open.map(Warning::to_string).collect()
+    pub fn failure(&self, denies_warnings: bool) -> Option<String> {
+        let (errors, advice): (Vec<_>, Vec<_>) = self.open_warnings().partition(Warning::is_error);
+        if !errors.is_empty() {
+            Some(counted(errors.len() as u64, "error"))
+        } else if denies_warnings && !advice.is_empty() {
+            Some("--deny-warnings allows no warning".into())
+        } else {
+            None
+        }
     }
 
-    fn accepts(&self, warning: &Warning) -> bool {
+    fn open_warnings(&self) -> impl Iterator<Item = Warning> {
+        let warnings = self.all_warnings().into_iter();
+        warnings.filter(|warning| !self.accepts(warning))
+    }
+
+    pub(super) fn accepts(&self, warning: &Warning) -> bool {
         let mut acceptances = self.acceptances.iter();
         acceptances.any(|acceptance| acceptance.covers(warning))
     }
@@ -76,56 +87,9 @@ impl Summary {
             .iter()
             .filter(|warning| !is_confirmed(warning));
         let mut warnings: BTreeSet<_> = own.cloned().collect();
-        if let Some(coverage) = &self.coverage {
-            // In a rehearsal it may also have been set aside, which has a sentence of its own.
-            let is_rehearsal = self.old_runs.is_some() || !self.sampled.is_empty();
-            let why = if is_rehearsal {
-                ""
-            } else {
-                ": no entity of its type stored a state"
-            };
-            for (name, _) in coverage.invariants.iter().filter(|(_, count)| *count == 0) {
-                let text = format!("the invariant {name} was never evaluated{why}");
-                warnings.insert(Warning::new(Name::InvariantNotEvaluated, name, text));
-            }
-            warnings.extend(coverage.named_warnings());
-        }
-        if self.has_seeds && self.old_runs.is_some() && self.runs().1 == 0 {
-            let text = "no handler or task of the new code ran: run more seeds";
-            warnings.insert(Warning::new(Name::NewCodeNotRun, "", text));
-        } else if self.has_seeds && (self.old_runs.is_some() || self.backup.is_some()) {
-            warnings.extend(self.handlers().filter_map(|name| self.unjudged(name)));
-        }
-        if self.has_rested == Some(false) {
-            let text = format!(
-                "no run was checked at rest{}, so no invariant over all entities was evaluated",
-                self.place()
-            );
-            warnings.insert(Warning::new(Name::InvariantNotEvaluated, "at_rest", text));
-        }
+        warnings.extend(self.coverage.iter().flat_map(Coverage::named_warnings));
+        warnings.extend(self.gaps());
         warnings
-    }
-
-    /// Returns a warning if a handler or task has never succeeded in a rehearsal. The code that it
-    /// did not reach may fail on the stored data.
-    fn unjudged(&self, name: &str) -> Option<Warning> {
-        let (outcome, remedy) = match self.endings.get(name) {
-            Some(endings) if endings.contains(&Ending::Success) => return None,
-            Some(endings) if endings.contains(&Ending::Failure) => {
-                ("never succeeded", "lets it succeed")
-            }
-            Some(_) => ("was refused every time", "lets it succeed"),
-            None => ("never ran", "reaches it within --horizon"),
-        };
-        let place = self.place();
-        let text = format!("{outcome}{place}: add a workload that {remedy}, or run more seeds");
-        let Some(task) = name.strip_prefix("task ") else {
-            let text = format!("{name} {text}");
-            return Some(Warning::new(Name::HandlerNeverSucceeds, name, text));
-        };
-        // A task that raises an exception has a warning that quotes it.
-        let text = format!("the task {task} {text}");
-        (!self.has_failed(task)).then(|| Warning::new(Name::TaskNeverSucceeds, task, text))
     }
 
     /// Returns whether a warning tells of a failure of `subject` in a simulated run.
@@ -151,7 +115,14 @@ impl Summary {
             lines.push(wrap("note: ", note, columns));
         }
         for warning in &open {
-            lines.push(wrap("warning: ", &warning.sentence(), columns));
+            let label = if warning.is_error() {
+                "error: "
+            } else {
+                "warning: "
+            };
+            lines.push(wrap(label, &warning.sentence(), columns));
+            let remedy = warning.name().remedy();
+            lines.extend(remedy.map(|remedy| wrap("  to mend it: ", remedy, columns)));
             let id = shell_word(&warning.id.to_string());
             lines.push(format!("  to accept it: --accept {id}"));
         }

@@ -293,6 +293,11 @@ impl Findings {
         for ((kind, concern), tally) in &self.concerns {
             let text = concern.tell(tally);
             match concern.warning(kind) {
+                // A run may have said the same of another entity.
+                Some((name @ (Name::UnknownType | Name::UnknownMap), subject)) => {
+                    let warning = Warning::new(name, &subject, text);
+                    summary.warnings.add_example(String::new(), warning);
+                }
                 Some((name, subject)) => summary.warnings.add(Warning::new(name, &subject, text)),
                 None => summary.note(text),
             }
