@@ -1,4 +1,4 @@
-"""The spaces by which workers mark JSON reach other workers and the export, but not the shell or HTTP clients."""
+"""The spaces by which workers mark JSON reach other workers, but not the shell or HTTP clients."""
 
 import http.client
 import importlib.util
@@ -56,7 +56,7 @@ class Marks(unittest.TestCase):
     def shell(self, *words: str) -> str:
         return str(self.app.chatroom("entity", *words).stdout)
 
-    def test_the_shell_prints_compact_json_except_in_the_export(self) -> None:
+    def test_the_shell_prints_compact_json(self) -> None:
         self.shell("call", "Order", "a", "forward")
         until(lambda: self.shell("dead-letters") and self.shell("keys", "--stuck"), "both sends have run")
         self.assertIn(COMPACT, self.shell("call", "Order", "a", "place", ARGUMENTS))
@@ -64,7 +64,8 @@ class Marks(unittest.TestCase):
             self.assertIn(COMPACT, self.shell(*command.split()), command)
         for command, before in [("dead-letters", "fail\t"), ("show Order dead", "fail "), ("show Order stuck", "jam ")]:
             self.assertIn(f'{before}{{"details":{COMPACT}}}', self.shell(*command.split()), command)
-        self.assertIn('"status" :"open"', self.shell("export"))
+        self.assertIn(COMPACT, self.shell("export"))
+        self.assertNotIn('" :', self.shell("export"))
 
     def test_the_gateway_returns_compact_json(self) -> None:
         for method, path, body in [

@@ -1,5 +1,6 @@
 """`chatroom entity import` on real servers."""
 
+import importlib.util
 import json
 import random
 import subprocess
@@ -36,6 +37,33 @@ class Purse:
             time.sleep(0.02)
         self.cents += 1
         return self.cents
+"""
+CARDS = """
+from typing import Optional
+from pydantic import BaseModel
+import chatroom
+
+class Card(BaseModel):
+    value: int
+    left: int = 0
+    note: Optional[str] = None
+
+    def model_post_init(self, context):
+        self.left = self.value
+
+@chatroom.entity(validate="input")
+class Purse:
+    cards: list[Card] = []
+    spare: chatroom.Map[Card] = chatroom.Map()
+
+    def fill(self, ctx) -> None:
+        cards = [Card(value=100), Card(value=100, note=None), Card(value=100)]
+        for card in cards:
+            card.left -= 70
+        *self.cards, self.spare["a"] = cards
+
+    def read(self, ctx) -> list[str]:
+        return [f"{card.left} {'note' in card.model_fields_set}" for card in [*self.cards, self.spare["a"]]]
 """
 
 
@@ -77,16 +105,26 @@ class Case(unittest.TestCase):
 class WithoutWorkers(Case):
     def test_values_keep_their_text_in_any_order_and_with_any_line_ending(self):
         self.serve("Purse")
-        values = ["1e999", "0.10", str(10**30 + 1), r'"\ud800\t"', '{"b" :1,"a"    :{"c"  : 2}}', "null",
+        values = ["1e999", "0.10", str(10**30 + 1), r'"\ud800\t"', '{"b":1,"a":{"c":2}}', "null",
                   '["$item_version",7,8]', '["$item_version","x",8]', "[" * 63 + "]" * 63, '"' + "[" * 99 + '"']
         lines = []
         for key, value in zip(["a", "a b", "a!", '"\\é', "-1", "\u2028", "g", "h", "i", "j"], values):
-            lines += [state(key, f'{{"x" :{value}}}'), item(key, "one", value), item(key, "two", value, 2, "other")]
+            lines += [state(key, f'{{"x":{value}}}'), item(key, "one", value), item(key, "two", value, 2, "other")]
         lines.append(item("stateless", "one", 1))
         random.Random(0).shuffle(lines)
         data = "\ufeff" + "\r\n\r\n  \n".join(lines + lines[:3])
         self.assertIn("11 added", self.entity("import", data=data.encode())[0])
         self.assertEqual(self.exported(), sorted(lines))
+
+    def test_spaces_are_marks_only_as_workers_write_them_and_without_the_member(self):
+        self.serve("Purse")
+        spaced = '{"x"    :1}'
+        self.load([state("old", spaced), state("null", spaced + ',"marks":null'),
+                   state("member", spaced + ',"marks":{}'), state("pretty", '{ "x"    : 1 }'),
+                   state("tab", '{"x"    :\t1}')])
+        self.assertEqual(self.exported(), sorted([
+            *(state(key, '{"x":1},"marks":{"exact":true}') for key in ("old", "null")),
+            *(state(key, '{"x":1}') for key in ("member", "pretty", "tab"))]))
 
     def test_each_bad_line_is_named_and_nothing_is_imported(self):
         self.serve("Purse")
@@ -101,6 +139,9 @@ class WithoutWorkers(Case):
             state("a", '{},"key":"b"'): "`key` is repeated",
             state("a", r'{"x":1,"\u0078":2}'): "in `value`, `x` is repeated",
             state("a", '{},"version":2'): "has no field `version`",
+            state("a", '{},"marks":[]'): "`marks` is []: expected an object",
+            state("a", '{},"marks":{"exact":false}'): "in `marks`, `exact` is false: expected `exact`",
+            state("a", '{},"marks":{"/a":{"/0":{"unset":1}}}'): "`/a/0 unset` is 1: expected a checksum",
             item("a", "b", 1, version=0): "`version` is 0",
             item("a", "b", "[" * 65 + "]" * 65): "nested more than 64 deep",
             item("a", "b", '"' + "x" * (256 << 10) + '"'): "expected at most 262144",
@@ -111,7 +152,7 @@ class WithoutWorkers(Case):
         _, errors = self.entity("import", data=data, status=1)
         for number, reason in enumerate([*bad.values(), "expected UTF-8"], 3):
             self.assertIn(reason, next(line for line in errors.splitlines() if line.startswith(f"line {number}: ")))
-        self.assertIn("has 16 bad lines", errors)
+        self.assertIn("has 19 bad lines", errors)
 
         maps = [item("a", "b", 1, map_name=f"{number:03}") for number in range(257)]
         self.assertIn("line 257: its entity has more than 256 maps", self.load(maps, status=1)[1])
@@ -178,6 +219,25 @@ class WithWorkers(Case):
         self.load([state("a", '{"cents":10,"$version":2}')])
         (self.app.folder / "go").touch()
         self.assertEqual(self.entity("result", "Purse", "a", call)[0], "11\n")
+
+
+@unittest.skipUnless(importlib.util.find_spec("pydantic"), "pydantic is not installed")
+class ThroughTools(Case):
+    def test_equal_json_gives_an_equal_state(self):
+        app = App(self, CARDS)
+        self.grid = app.grid
+        self.entity("call", "Purse", "ann", "fill")
+        rows = [json.loads(line) for line in self.exported()]
+        self.assertIn("1 unchanged", self.load(map(json.dumps, rows))[0])
+        for number, colon in enumerate([":", " : ", " :"]):
+            key = f"copy{number}"
+            self.load(json.dumps({**row, "key": key}, sort_keys=True, separators=(",", colon)) for row in rows)
+            read = json.loads(self.entity("call", "Purse", key, "read")[0])
+            self.assertEqual(read, ["30 False", "30 True", "30 False"], colon)
+
+        next(row for row in rows if row["kind"] == "item")["value"]["note"] = "edited"
+        self.load(map(json.dumps, rows), "--overwrite")
+        self.assertEqual(json.loads(self.entity("call", "Purse", "ann", "read")[0]), ["30 False", "30 True", "30 True"])
 
 
 class RoundTrip(unittest.TestCase):

@@ -5,9 +5,11 @@
 //! client pauses, as this one would for a slow reader of its output.
 
 mod lines;
+pub(super) mod marks;
 mod object;
 
 pub(super) use lines::ITEM_MARK;
+pub(super) use object::depth;
 
 use super::counted;
 use crate::commands::backup::EntityBackup;
@@ -60,6 +62,9 @@ OUTPUT
     JSON appears as a string in a field such as `arguments_text`. Once a send has left the sender,
     it appears as a call of the receiver, with the sender and its callback (`then`) in `reply_to`. A
     `schedule` is a cron expression, or an interval in milliseconds.
+
+    `marks`, `arguments_marks` and `result_marks` tell Python workers how to read a value, such as
+    which fields of a model were never set. Keep them with their line.
 
 EXIT STATUS
     0  the export is complete, even if it is empty

@@ -48,9 +48,10 @@ INPUT
     {\"kind\":\"state\",\"type\":\"Customer\",\"key\":\"ann\",\"value\":{\"owed\":5}}
     {\"kind\":\"item\",\"type\":\"Customer\",\"key\":\"ann\",\"map\":\"invoices\",\"item\":\"march\",\"value\":5}
 
-    An item may have a `version`, which is 1 by default. Values are stored exactly as written. For
-    each entity that it mentions, the input must contain all of that entity's lines. Events, timers,
-    dead letters and pending work are not imported.
+    An item may have a `version`, which is 1 by default. Values are stored as written, without
+    white space. Keep the `marks` that an exported line has. For each entity that it mentions, the
+    input must contain all of that entity's lines. Events, timers, dead letters and pending work are
+    not imported.
 
 EXIT STATUS
     0  every entity in the input now has the given state and items

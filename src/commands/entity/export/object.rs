@@ -1,6 +1,8 @@
-//! Builds a JSON object on one line, in which stored JSON keeps its text. Parsing and writing that
-//! again would round numbers, and lose the spaces by which Python's workers mark fields.
+//! Builds a JSON object on one line, in which stored JSON keeps its spelling. Parsing and writing
+//! that again would round numbers.
 
+use super::marks::{self, Marks};
+use chatroom_entity_protocol::limits::MAX_DEPTH;
 use serde::Serialize;
 use serde::de::IgnoredAny;
 
@@ -12,7 +14,7 @@ impl Object {
     pub(super) fn field(self, name: &str, value: impl Serialize) -> Self {
         self.raw(
             name,
-            &serde_json::to_string(&value).expect("it is a scalar"),
+            &serde_json::to_string(&value).expect("its keys are strings"),
         )
     }
 
@@ -38,13 +40,22 @@ impl Object {
         }
     }
 
-    /// Adds what should be JSON. Servers don't check that, so other text becomes the string `NAME_text`.
+    /// Adds what should be JSON, and its marks if it has any. Servers don't check that it is JSON,
+    /// so other text becomes the string `NAME_text`.
     pub(super) fn stored(self, name: &str, text: &str) -> Self {
         if serde_json::from_str::<IgnoredAny>(text).is_err() {
             return self.field(&format!("{name}_text"), text);
         }
-        // Valid JSON has these only between its tokens.
-        self.raw(name, &text.replace(['\n', '\r'], ""))
+        if depth(text) > MAX_DEPTH {
+            // No worker or import reads this. Valid JSON has line breaks only between its tokens.
+            return self.raw(name, &text.replace(['\n', '\r'], ""));
+        }
+        let marks = Some(marks::read(text)).filter(|marks| !marks.is_empty());
+        let line = self.raw(name, &marks::write(text, &Marks::new()));
+        match name {
+            "value" => line.optional("marks", marks),
+            _ => line.optional(&format!("{name}_marks"), marks),
+        }
     }
 
     pub(super) fn finish(self) -> String {
@@ -58,6 +69,28 @@ impl Object {
     }
 }
 
+/// Returns how deeply the arrays and objects of valid JSON are nested.
+pub(in crate::commands::entity) fn depth(json: &str) -> usize {
+    let mut deepest = 0;
+    let mut depth = 0;
+    let mut in_string = false;
+    let mut is_escaped = false;
+    for byte in json.as_bytes() {
+        match byte {
+            _ if is_escaped => is_escaped = false,
+            b'\\' => is_escaped = true,
+            b'"' => in_string = !in_string,
+            b'[' | b'{' if !in_string => {
+                depth += 1;
+                deepest = deepest.max(depth);
+            }
+            b']' | b'}' if !in_string => depth -= 1,
+            _ => {}
+        }
+    }
+    deepest
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -67,10 +100,19 @@ mod tests {
     #[test]
     fn stored_json_keeps_its_text() {
         let deep = "[".repeat(1_000) + &"]".repeat(1_000);
-        for text in [r#"{"b" :1e999,"a":0.10}"#, r#""\ud800""#, &deep] {
+        for text in [r#"{"b":1e999,"a":0.10}"#, r#""\ud800""#, &deep] {
             let line = Object::default().stored("value", text).finish();
             assert_eq!(line, format!(r#"{{"value":{text}}}"#));
         }
+    }
+
+    #[test]
+    fn arguments_and_a_result_have_their_own_marks() {
+        let line = Object::default().stored("arguments", "  {}");
+        assert_eq!(
+            line.stored("result", r#"{"a"    :1}"#).finish(),
+            r#"{"arguments":{},"arguments_marks":{"whole_result":true},"result":{"a":1},"result_marks":{"exact":true}}"#
+        );
     }
 
     proptest! {

@@ -1,7 +1,7 @@
 //! Reads and validates the lines of an import. A value is never parsed and written again, which
-//! would round its numbers and lose the spaces by which Python's workers mark its fields.
+//! would round its numbers.
 
-use crate::commands::entity::export::ITEM_MARK;
+use crate::commands::entity::export::{ITEM_MARK, depth, marks};
 use chatroom_entity_protocol::limits::{MAX_DEPTH, MAX_NAME, MAX_PAYLOAD};
 use chatroom_entity_protocol::{Fields, is_name};
 use serde::de::{
@@ -188,6 +188,21 @@ impl<'a> Object<'a> {
         Ok(name)
     }
 
+    /// A tool that selects fields writes `null` for one that is absent.
+    fn take_marks(&mut self) -> Result<Option<marks::Marks>, String> {
+        if !self.0.contains_key("marks") {
+            return Ok(None);
+        }
+        let marks: Option<_> = self.take("marks", "an object")?;
+        if let Some((place, value, expected)) = marks.as_ref().and_then(marks::mistake) {
+            let value = beginning(&value.to_string());
+            return Err(format!(
+                "in `marks`, `{place}` is {value}: expected {expected}"
+            ));
+        }
+        Ok(marks)
+    }
+
     fn into_row(mut self, kind: &str, line: u64) -> Result<String, String> {
         let entity_type = self.take_name("type")?;
         let key = self.take_name("key")?;
@@ -195,8 +210,9 @@ impl<'a> Object<'a> {
         if depth(value) > MAX_DEPTH {
             return Err(format!("`value` is nested more than {MAX_DEPTH} deep"));
         }
-        // Valid JSON has these only between its tokens, and no message may have them.
-        let mut value = value.replace(['\t', '\r'], "");
+        // An export of 0.1.6 has its marks in the value.
+        let marks = self.take_marks()?.unwrap_or_else(|| marks::read(value));
+        let mut value = marks::write(value, &marks).trim_start().to_owned();
         let mut map = String::new();
         let mut item = String::new();
         if kind == "item" {
@@ -245,28 +261,6 @@ fn with_version(value: String, version: NonZeroU32) -> String {
     } else {
         value
     }
-}
-
-/// Returns how deeply the arrays and objects of valid JSON are nested.
-fn depth(json: &str) -> usize {
-    let mut deepest = 0;
-    let mut depth = 0;
-    let mut in_string = false;
-    let mut is_escaped = false;
-    for byte in json.as_bytes() {
-        match byte {
-            _ if is_escaped => is_escaped = false,
-            b'\\' => is_escaped = true,
-            b'"' => in_string = !in_string,
-            b'[' | b'{' if !in_string => {
-                depth += 1;
-                deepest = deepest.max(depth);
-            }
-            b']' | b'}' if !in_string => depth -= 1,
-            _ => {}
-        }
-    }
-    deepest
 }
 
 /// Returns as much of a wrong value as an error quotes.
