@@ -2,7 +2,7 @@
 //! protocol calls it a background task.
 
 use crate::call::Call;
-use crate::guard::Guard;
+use crate::json::unknown::Unknown;
 use crate::json::{Json, NULL, Object, loss, to_json};
 use crate::testing::mocks::Mocks;
 use crate::{Error, ErrorKind, Result, Service, effect};
@@ -210,12 +210,8 @@ impl Function {
 pub(crate) fn encode<T: Task>(task: &T) -> Result<Call> {
     let what = format!("the task {}", T::NAME);
     let typed = Json::typed(&what, task)?;
-    let losses = loss::of_arguments(&typed, loss::round_trip::<T>(&typed));
-    Guard::Test.check_losses(
-        &what,
-        format_args!("{what} could not be read back"),
-        &losses,
-    )?;
+    let losses = loss::of_stored(&typed, loss::round_trip::<T>);
+    loss::refuse(format_args!("{what} could not be read back"), &losses)?;
     let mut arguments = typed.plain();
     if arguments == NULL {
         arguments = Json::Object(Object::new());
@@ -238,16 +234,26 @@ fn decode<T: Task>(arguments: &Json) -> Result<T> {
     }
     let mut unknown = None;
     let task = arguments.read(|path| unknown = Some(path.to_string()))?;
-    match unknown {
-        Some(field) => Err(Error::failed(format!("unknown field `{field}`"))),
-        None => Ok(task),
-    }
+    unknown.map_or(Ok(task), |field| Err(unknown_field(&field)))
+}
+
+/// Also notices the unknown fields that serde hides, inside `serde(flatten)` and `serde(tag)`.
+fn decode_whole<T: Task>(arguments: &Json) -> Result<T> {
+    let task = decode::<T>(arguments)?;
+    let known = Json::typed("the task", &task)?;
+    let round_trip = |json: &Json| Json::typed("the task", decode::<T>(json)?);
+    let unknown = Unknown::find(arguments, &known, &round_trip).field(|_| false);
+    unknown.map_or(Ok(task), |field| Err(unknown_field(&field)))
+}
+
+fn unknown_field(path: &str) -> Error {
+    Error::failed(format!("unknown field `{path}`"))
 }
 
 fn run<T: Task>(context: &mut TaskContext<'_>) -> Result<Json> {
     // Newer code may have started it.
     let task = Call::parse(context.task.invocation)
-        .and_then(|call| decode::<T>(&call.arguments))
+        .and_then(|call| decode_whole::<T>(&call.arguments))
         .map_err(|error| Error::retry(format!("task {}: {}", T::NAME, error.reason())))?;
     let output = task.run(context).map_err(|error| match error.kind() {
         // These would describe the task, but come from something that it has called.

@@ -1,8 +1,7 @@
 //! Converts between an entity's enum of calls and a handler's name with JSON arguments.
 
-use crate::guard::Guard;
-use crate::json::loss::{self, Kind};
-use crate::json::{Json, Object, to_json};
+use crate::json::unknown::Unknown;
+use crate::json::{Json, Object, loss, to_json};
 use crate::{Entity, Error, ErrorKind, Result, Value, names};
 use chatroom_entity_protocol::Invocation;
 use serde::Deserialize;
@@ -34,31 +33,46 @@ impl Call {
         Ok(Self { handler, arguments })
     }
 
-    /// Encodes a call, and checks that none of its arguments turns into another value.
-    pub(crate) fn encode<E: Entity>(call: &E::Call, guard: Guard<'_>) -> Result<Self> {
-        Self::encode_with::<E>(call, guard, Json::plain)
+    /// Encodes a client's call, and checks that JSON can express its arguments.
+    pub(crate) fn encode<E: Entity>(call: &E::Call) -> Result<Self> {
+        Self::encode_with::<E>(call, Json::plain)
     }
 
     /// Like [`Call::encode`], with a choice of what replaces [`Json::plain`].
-    pub(crate) fn encode_with<E: Entity>(
-        call: &E::Call,
-        guard: Guard<'_>,
-        plain: fn(Json) -> Json,
-    ) -> Result<Self> {
+    pub(crate) fn encode_with<E: Entity>(call: &E::Call, plain: fn(Json) -> Json) -> Result<Self> {
         let mut call = Self::typed::<E>(call)?;
-        let read_back = call.decode::<E>().and_then(|call| Self::typed::<E>(&call));
-        let mut losses = loss::of_arguments(&call.arguments, read_back.map(|call| call.arguments));
-        // The receiver decides that, since it may have other code.
-        losses.retain(|loss| !matches!(loss.kind, Kind::Unreadable(_)));
-        let handler = format!("{}.{}", E::NAME, call.handler);
-        guard.check_losses(&handler, format_args!("can't call {handler}"), &losses)?;
+        let read_back = call.round_trip::<E>(&call.arguments);
+        call.refuse::<E>(&loss::of_input(&call.arguments, &read_back))?;
         call.arguments = plain(call.arguments);
         Ok(call)
     }
 
+    /// Encodes an entity's call, and checks that it arrives unchanged. An unreadable one would
+    /// block its receiver's mailbox.
+    pub(crate) fn encode_exact<E: Entity>(call: &E::Call) -> Result<Self> {
+        let mut call = Self::typed::<E>(call)?;
+        let losses = loss::of_stored(&call.arguments, |json| call.round_trip::<E>(json));
+        call.refuse::<E>(&losses)?;
+        call.arguments = call.arguments.plain();
+        Ok(call)
+    }
+
+    fn refuse<E: Entity>(&self, losses: &[loss::Loss]) -> Result<()> {
+        loss::refuse(
+            format_args!("can't call {}.{}", E::NAME, self.handler),
+            losses,
+        )
+    }
+
+    /// Reads arguments of this handler, and writes them again.
+    fn round_trip<E: Entity>(&self, arguments: &Json) -> Result<Json> {
+        let call = self.decode_allowing::<E>(arguments, |_| false)?;
+        Ok(Self::typed::<E>(&call)?.arguments)
+    }
+
     fn typed<E: Entity>(call: &E::Call) -> Result<Self> {
         let json = Json::typed("the call", call)?.into_content();
-        let variant = if let Json::Scalar(Value::String(handler)) = &json {
+        let variant = if let Json::Variant(handler) | Json::Scalar(Value::String(handler)) = &json {
             Some((handler.clone(), Json::Object(Object::new())))
         } else if let Json::Object(variants) = &json
             && variants.len() == 1
@@ -78,14 +92,6 @@ impl Call {
         Ok(Self { handler, arguments })
     }
 
-    /// Encodes a call and checks that it can be read back. An unreadable call from an entity would
-    /// block its receiver's mailbox.
-    pub(crate) fn encode_checked<E: Entity>(call: &E::Call, guard: Guard<'_>) -> Result<Self> {
-        let call = Self::encode::<E>(call, guard)?;
-        call.check::<E>()?;
-        Ok(call)
-    }
-
     /// Fails unless an entity of type `E` can read this call.
     pub(crate) fn check<E: Entity>(&self) -> Result<()> {
         match self.decode::<E>() {
@@ -95,7 +101,12 @@ impl Call {
     }
 
     pub(crate) fn decode<E: Entity>(&self) -> Result<E::Call> {
-        self.decode_allowing::<E>(|_| false)
+        self.decode_allowing::<E>(&self.arguments, |_| false)
+    }
+
+    /// Decodes a send or a timer.
+    pub(crate) fn decode_pending<E: Entity>(&self) -> Result<E::Call> {
+        self.decode_whole::<E>(|_| false)
     }
 
     pub(crate) fn decode_public<E: Entity>(&self) -> Result<E::Call> {
@@ -115,15 +126,36 @@ impl Call {
             arguments.insert(RESULT.to_owned(), to_json("the result", result)?);
         }
         // A callback may leave all or part of a result unread.
-        self.decode_allowing::<E>(|field| field.split('.').next() == Some(RESULT))
+        self.decode_whole::<E>(|field| field.split('.').next() == Some(RESULT))
+    }
+
+    /// Also notices the unknown fields that serde hides, inside `serde(flatten)` and `serde(tag)`.
+    fn decode_whole<E: Entity>(&self, may_ignore: fn(&str) -> bool) -> Result<E::Call> {
+        let round_trip = |json: &Json| {
+            let call = self.decode_allowing::<E>(json, may_ignore)?;
+            Ok(Self::typed::<E>(&call)?.arguments)
+        };
+        let call = self.decode_allowing::<E>(&self.arguments, may_ignore)?;
+        if let Ok(known) = Self::typed::<E>(&call)
+            && let unknown = Unknown::find(&self.arguments, &known.arguments, &round_trip)
+            && let Some(field) = unknown.field(may_ignore)
+        {
+            let reason = format!("{}.{}: unknown field `{field}`", E::NAME, self.handler);
+            return Err(Error::new(ErrorKind::Invalid, reason));
+        }
+        Ok(call)
     }
 
     pub(crate) fn is_internal<E: Entity>(&self) -> bool {
         E::INTERNAL.contains(&self.handler.as_str())
     }
 
-    fn decode_allowing<E: Entity>(&self, may_ignore: fn(&str) -> bool) -> Result<E::Call> {
-        let Self { handler, arguments } = self;
+    fn decode_allowing<E: Entity>(
+        &self,
+        arguments: &Json,
+        may_ignore: fn(&str) -> bool,
+    ) -> Result<E::Call> {
+        let handler = &self.handler;
         if !names::of::<E::Call>().variants.contains(&handler.as_str()) {
             return Err(self.not_found::<E>());
         }

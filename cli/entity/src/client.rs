@@ -7,7 +7,6 @@ pub use chatroom_client::{Config, Tls};
 pub use search::Search;
 
 use crate::call::Call;
-use crate::guard::Guard;
 use crate::json::Json;
 use crate::reader::{Reader, Source};
 use crate::{Entity, state};
@@ -227,11 +226,8 @@ impl Source for NoItems {
 }
 
 fn encode<E: Entity>(call: &E::Call) -> Result<Call, Error> {
-    let guard = Guard::Client {
-        entity_type: E::NAME,
-    };
     // A server must recognize the retry of a call that an older client has made.
-    Call::encode_with::<E>(call, guard, Json::widened)
+    Call::encode_with::<E>(call, Json::widened)
         .map_err(|error| Error::new(Code::Invalid, error.reason()))
 }
 

@@ -4,9 +4,7 @@ use crate::background_task::{self, Function};
 use crate::call::Call;
 use crate::deletion::Rerun;
 use crate::effect::{self, Due, Effects};
-use crate::guard::Guard;
-use crate::json::loss::{self, Kind};
-use crate::json::{Json, NULL};
+use crate::json::{Json, NULL, to_json};
 use crate::reader::Reader;
 use crate::state::{Changes, Original};
 use crate::task::{Attempt, Registry};
@@ -140,9 +138,10 @@ impl<'a, E: Entity> Context<'a, E> {
 
     /// Calls an entity of type `To` exactly once, after this call has committed.
     ///
-    /// If the application serves another Rust type under the name of `To`, servers log a warning.
+    /// If the application serves another Rust type under the name of `To`, the call fails,
+    /// unless `To` has no fields and so only stands for that type.
     pub fn send<To: Entity>(&mut self, key: &str, call: To::Call) -> Sent<'_, E> {
-        let effect = Call::encode_checked::<To>(&call, self.guard()).and_then(|call| {
+        let effect = Call::encode_exact::<To>(&call).and_then(|call| {
             self.check_receiver::<To>(&call)?;
             effect::send(To::NAME, key, &call)
         });
@@ -157,13 +156,12 @@ impl<'a, E: Entity> Context<'a, E> {
         };
         // A type without a state can only stand for the served one.
         if !names::of::<To>().fields.is_empty() {
-            let problem = format!(
+            return Err(Error::failed(format!(
                 "a send to {} would reach {}, which is also named {}: expected different names",
                 type_name::<To>(),
                 receiver.rust_name,
                 To::NAME
-            );
-            self.guard().doubt("namesake", problem)?;
+            )));
         }
         (receiver.check)(call)
     }
@@ -216,11 +214,9 @@ impl<'a, E: Entity> Context<'a, E> {
     fn timer(&mut self, name: &str, due: Result<Due<'_>>, call: &E::Call) {
         if self.deletions > 0 {
             let problem = "expected no timer after ctx.delete(), which would discard it";
-            if let Err(error) = self.guard().doubt("timer", problem) {
-                self.effects.push(Err(error));
-            }
+            return self.effects.push(Err(Error::failed(problem)));
         }
-        let call = Call::encode_checked::<E>(call, self.guard());
+        let call = Call::encode_exact::<E>(call);
         self.effects
             .push(call.and_then(|call| effect::timer(name, due?, &call)));
     }
@@ -234,7 +230,7 @@ impl<'a, E: Entity> Context<'a, E> {
 
     /// Appends an event to this entity's stream, to which clients can subscribe.
     pub fn publish(&mut self, event: impl Serialize) {
-        let event = self.output("the event", event);
+        let event = to_json("the event", event);
         self.effects
             .push(event.and_then(|event| effect::event(&event)));
     }
@@ -257,10 +253,14 @@ impl<'a, E: Entity> Context<'a, E> {
     /// Removes this entity's state, maps and timers when the call ends, and fails the deferred
     /// calls that have no reply by then. The entity's sends and tasks continue.
     ///
-    /// Do not set a timer or change the state after `delete`. In tests, either mistake fails the
-    /// call; tests detect a change by running the handler again. In production, the worker logs a
-    /// warning, and the timer is discarded. The worker warns once for each handler that both
-    /// changes a field and deletes, in either order, unless the field ends up at its default.
+    /// Setting a timer or changing the state after `delete` fails the call, unless the field ends
+    /// as the call found it, or at its default.
+    ///
+    /// `delete` can't see the state. So if a handler both deletes and leaves a field changed, **it
+    /// is run again** to find out which came first. That run ends at `delete` or before the first
+    /// [`Service`], but repeats any other I/O. If it can't get to the change, because that follows
+    /// a `Service` or the program has `panic = "abort"`, the call fails too. To avoid all this, end
+    /// the handler with `*self = Self::default()`.
     pub fn delete(&mut self) {
         self.deletions += 1;
         if self.rerun == Some(Rerun::UntilDelete(self.deletions)) {
@@ -278,7 +278,7 @@ impl<'a, E: Entity> Context<'a, E> {
 
     /// Replies to a deferred call of this entity, unless it already has a reply.
     pub fn reply(&mut self, token: &str, value: impl Serialize) {
-        let value = self.output("the reply", value);
+        let value = to_json("the reply", value);
         self.effects
             .push(value.and_then(|value| effect::reply(token, &value)));
     }
@@ -312,35 +312,7 @@ impl<'a, E: Entity> Context<'a, E> {
     fn sent(&mut self, effect: Result<String>) -> Sent<'_, E> {
         let index = self.effects.len();
         self.effects.push(effect);
-        let guard = self.guard();
-        Sent::new(&mut self.effects[index], guard)
-    }
-
-    fn guard(&self) -> Guard<'a> {
-        if self.mocks.is_some() {
-            return Guard::Test;
-        }
-        Guard::Handler {
-            entity_type: self.task.entity_type,
-            handler: self.task.invocation.handler,
-        }
-    }
-
-    fn output(&self, what: &'static str, value: impl Serialize) -> Result<Json> {
-        self.checked_output(what, Json::typed(what, value)?)
-    }
-
-    /// The reader of a reply or an event is unknown, and may well expect `null` for a NaN.
-    fn checked_output(&self, what: &'static str, output: Json) -> Result<Json> {
-        for loss in loss::of_output(&output) {
-            if loss.kind == Kind::Changed {
-                self.guard().check_losses(E::NAME, what, &[loss])?;
-            } else {
-                self.guard()
-                    .doubt(what, format_args!("{what} has no JSON form: {loss}"))?;
-            }
-        }
-        Ok(output.plain())
+        Sent::new(&mut self.effects[index])
     }
 
     /// Returns the reply of a query as its only effect, or fails if it has done more.
@@ -350,7 +322,7 @@ impl<'a, E: Entity> Context<'a, E> {
         original: &Original,
         entity: &E,
     ) -> Result<Effects> {
-        let reply = self.checked_output("the reply", reply.0)?;
+        let reply = reply.0.into_output("the reply")?;
         let done = if !self.effects.is_empty() || self.deferred || self.deletions > 0 {
             "has an effect".to_owned()
         } else if let Some(field) = original.changed_field(entity)? {
@@ -367,7 +339,7 @@ impl<'a, E: Entity> Context<'a, E> {
 
     /// Returns all effects of a successful handler.
     pub(crate) fn finish(self, reply: Reply, original: Original, entity: &E) -> Result<Effects> {
-        let reply = self.checked_output("the reply", reply.0)?;
+        let reply = reply.0.into_output("the reply")?;
         let ending = if !self.deferred {
             effect::ending(&reply)
         } else if reply == NULL || reply == Json::SomeNull {
@@ -380,7 +352,7 @@ impl<'a, E: Entity> Context<'a, E> {
         let (maps, state) = if self.deletions > 0 {
             (Vec::new(), Some(Ok(Effect::Delete.to_string())))
         } else {
-            let Changes { maps, state } = original.save(entity, self.guard())?;
+            let Changes { maps, state } = original.save(entity)?;
             (maps, state.map(|state| effect::state(&state)))
         };
         let effects = [ending]

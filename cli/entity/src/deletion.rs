@@ -1,23 +1,27 @@
-//! Reports a state change made after `ctx.delete()`, since such a change is discarded.
+//! Fails a call that changes the state after `ctx.delete()`, since the change would be discarded.
 //!
 //! A change before `delete` is normal, as when the last use of a voucher is counted. But the
 //! handler has borrowed the state, so `delete` can't inspect it, and one run does not show which
-//! came first. A test therefore runs the handler again, stops it at its last `delete`, and fails
-//! the call if the state is not yet the final one. In production that would repeat the handler's
-//! I/O, so the worker logs what is discarded instead.
+//! came first. The handler is therefore run again, and stopped at its last `delete`.
 
 use crate::json::Object;
 use crate::state::{self, Original};
 use crate::task::{self, Attempt};
-use crate::{Context, Entity, Error, Result, guard, panics};
-use chatroom_entity_protocol::Task;
+use crate::{Context, Entity, Error, Result, defaults, panics};
 
-/// How far a handler is run again. It is also stopped at a `Service`, whose mock would notice.
+/// How far a handler is run again. It is also stopped at a `Service`, which must not be repeated.
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Rerun {
     /// Until it has called `delete` so many times.
     UntilDelete(usize),
     UntilEnd,
+}
+
+/// The states before and after a further run.
+struct Run {
+    first: Object,
+    last: Object,
+    deletions: usize,
 }
 
 /// Checks the state that a handler which called `delete` has left in `entity`.
@@ -26,70 +30,64 @@ pub(crate) fn check<E: Entity>(
     deletions: usize,
     original: &Original,
     entity: &E,
-    is_test: bool,
 ) -> Result<()> {
-    // A state that is never stored need not have a JSON form.
-    let Ok(last) = state::snapshot(entity) else {
-        return Ok(());
-    };
+    let last = state::snapshot(entity)?;
     let default = state::snapshot(&E::default())?;
     let original = original.snapshot();
-    let mut discarded: Vec<_> = last
-        .keys()
-        .filter(|name| {
-            // A field that is back at its default loses nothing.
-            let value = last.get(*name);
-            value != default.get(*name) && value != original.get(*name)
-        })
+    let differs = |other: &Object, name: &String| other.get(name) != last.get(name);
+    // A field that is back at its default loses nothing.
+    let names = last.keys().chain(original.keys());
+    let mut changed: Vec<_> = names
+        .filter(|name| differs(&default, name) && differs(&original, name))
         .collect();
-    if is_test
-        && !discarded.is_empty()
-        && let Some(at_delete) = rerun::<E>(attempt, Rerun::UntilDelete(deletions))
-    {
-        discarded.retain(|name| at_delete.get(*name) != last.get(*name));
-        // A field that differs from run to run, such as a time, proves nothing.
-        if !discarded.is_empty()
+    if changed.is_empty() {
+        return Ok(());
+    }
+    let stopped = rerun::<E>(attempt, Rerun::UntilDelete(deletions));
+    if let Some(stopped) = &stopped {
+        changed.retain(|name| differs(&stopped.last, name));
+        // A time or a token differs in each run, whether it was set earlier or is a new default.
+        let generated = defaults::generated::<E>()?;
+        let may_vary = |name: &&String| {
+            stopped.first.get(*name) != stopped.last.get(*name) || generated.contains(name)
+        };
+        if !changed.is_empty()
+            && changed.iter().all(may_vary)
             && let Some(again) = rerun::<E>(attempt, Rerun::UntilEnd)
-            && let Some(name) = discarded
-                .iter()
-                .find(|name| again.get(**name) == last.get(**name))
+            && again.deletions == deletions
         {
-            return Err(Error::failed(format!(
-                "{}.{name}: expected no change after ctx.delete(), which would discard it",
-                E::NAME
-            )));
+            changed.retain(|name| !differs(&again.last, name));
         }
     }
-    if let Some(name) = discarded.first() {
-        warn(attempt.task, name);
-    }
-    Ok(())
+    let Some(name) = changed.first() else {
+        return Ok(());
+    };
+    let advice = if stopped.is_some_and(|run| run.deletions == deletions) {
+        ""
+    } else {
+        "; if the change comes before it, end with `*self = Self::default()`"
+    };
+    Err(Error::failed(format!(
+        "{}.{name}: expected no change after ctx.delete(), which would discard it{advice}",
+        E::NAME
+    )))
 }
 
-/// Returns the state at the given point, if the handler gets there.
-fn rerun<E: Entity>(attempt: Attempt<'_>, until: Rerun) -> Option<Object> {
+/// Returns `None` if the run has not ended as it should.
+fn rerun<E: Entity>(attempt: Attempt<'_>, until: Rerun) -> Option<Run> {
     // A handler is stopped by unwinding.
     if !cfg!(panic = "unwind") {
         return None;
     }
     let call = task::call::<E>(attempt.task).ok()?;
-    let (mut entity, _) = state::load::<E>(attempt.task.state, Some(attempt.reader)).ok()?;
+    let (mut entity, original) = state::load::<E>(attempt.task.state, Some(attempt.reader)).ok()?;
     let mut context = Context::new(attempt, None);
     context.rerun = Some(until);
-    let has_ended = panics::catch(|| entity.handle(&mut context, call)).is_ok();
-    let has_arrived = match until {
-        Rerun::UntilDelete(deletions) => !has_ended && context.deletions == deletions,
-        Rerun::UntilEnd => has_ended && context.deletions > 0,
+    let has_ended = panics::catch_unpoisoned(|| entity.handle(&mut context, call)).is_some();
+    let run = Run {
+        first: original.snapshot(),
+        last: state::snapshot(&entity).ok()?,
+        deletions: context.deletions,
     };
-    state::snapshot(&entity).ok().filter(|_| has_arrived)
-}
-
-fn warn(task: &Task<'_>, field: &str) {
-    let handler = format!("{}.{}", task.entity_type, task.invocation.handler);
-    let message = format!(
-        "{handler}, key {:?}: ctx.delete() discards the change of `{field}`, even if the \
-         change comes after it; if that is meant, end with `*self = Self::default()`",
-        task.key
-    );
-    guard::warn_once(&handler, "deletion", message);
+    (has_ended == (until == Rerun::UntilEnd)).then_some(run)
 }

@@ -11,28 +11,46 @@ use serde::de::DeserializeOwned;
 /// [`Default`], which also supplies the fields that a stored state lacks. Stored fields that the
 /// struct lacks are kept, so old and new code can overlap during a deploy.
 ///
-/// A new field of a nested struct needs `#[serde(default)]`. If a handler changes a list element,
-/// the element loses any stored fields that its type lacks.
+/// A new field of a nested struct needs `#[serde(default)]`.
+///
+/// # Unknown fields
+///
+/// A stored field that this code does not know stays with its owner, at any depth, and so does a
+/// variant that is read as `serde(other)`. A Rust value has no identity, so its owner is recognized
+/// from the state before and after the call:
+///
+/// - A field or a map's key keeps its owner, unless that gets another variant or another `id`.
+/// - A list's element is recognized by its field `id`, or by its unchanged content. Without an `id`,
+///   a changed element must keep its place among the others, and its first text.
+/// - A value that moves elsewhere in the state or its maps is recognized by its `id`, or by its
+///   unchanged content.
+/// - A value that is not found has been removed, along with its unknown fields. So has an element
+///   whose place is taken by one with another text and nothing in common.
+///
+/// If the owner is uncertain, as when an element without an `id` is both changed and moved, the call
+/// fails and names the field. To get rid of a field, remove it in [`Entity::upgrade`] or
+/// [`Entity::upgrade_item`].
+///
+/// A send, timer, callback or task with an unknown field waits for code that knows the field.
 ///
 /// # Values
 ///
-/// States, arguments, replies and events are JSON. Each state, item and argument is deserialized
-/// again as a check before it is stored or sent. The call fails, naming the field, if a value can't
-/// be deserialized, comes back as a different struct of an untagged enum, or has a flattened key
-/// that collides with another, such as a state's `$version`. The call also fails if a stored value
-/// would change with every write. Any other difference after this round trip logs a warning, since
-/// a type may normalize on purpose.
+/// States, arguments, replies and events are JSON. Each state and item, and the arguments of each
+/// send, timer and task, are deserialized again before they are stored. The call fails, naming the
+/// field, if a value would come back as another one. So a type that normalizes what it reads must
+/// also do so in its constructor, and a cache needs `serde(skip)` instead of `skip_deserializing`.
+/// Only a client's arguments may be changed by reading them.
 ///
 /// **The round-trip check sees only what `Serialize` writes.** It misses a `serde(skip)` field, a
-/// serializer that masks or rounds, and untagged variants with the same content.
+/// serializer that masks or rounds, untagged variants with the same content, and a part that
+/// differs from one reading to the next.
 ///
 /// - A map such as an `IndexMap` keeps its order. A `HashMap`, a `HashSet` and a `Value` are
 ///   sorted.
-/// - An infinite float or a NaN in a state or an argument fails the call, even inside an `Option`.
-///   In a reply or an event it fails in tests; in production, the worker writes `null` and logs a
-///   warning. Only `json!` escapes this check, because it converts such a float to null itself.
-/// - `Some(None)` or `Some(())` in a state or an argument is read back as `None`, so the call fails
-///   in tests. In production, the worker or client logs a warning.
+/// - An infinite float or a NaN fails the call, even inside an `Option`. Only `json!` escapes this
+///   check, because it converts such a float to null itself.
+/// - `Some(None)` or `Some(())` in a state or an argument would be read back as `None`, so the call
+///   fails. Use an enum to tell "leave it" from "clear it".
 /// - An `f32` is written in its shortest decimal form, so a `find` for `price=19.99` matches it.
 /// - An integer must fit into 64 bits. An argument such as `5.0` is accepted as an integer if it is
 ///   below 2<sup>53</sup>.

@@ -5,8 +5,8 @@
 
 pub(crate) mod loss;
 mod serializer;
+pub(crate) mod unknown;
 
-use crate::guard::Guard;
 use crate::{Error, Result, Value};
 use indexmap::IndexMap;
 use serde::de::{self, Deserialize, DeserializeOwned, Deserializer, MapAccess, SeqAccess};
@@ -39,6 +39,8 @@ pub(crate) enum Json {
     Map(usize),
     /// Only from [`Json::typed`]: a finite `f32`.
     F32(f32),
+    /// Only from [`Json::typed`]: the name of a variant, which is written as a string.
+    Variant(String),
     /// Only from [`Json::typed`]: a struct, which is written as its content.
     Struct(Box<Struct>),
     /// Only from [`Json::typed`]: different values of one name, of which the last is written.
@@ -62,9 +64,7 @@ struct Shape {
 /// Encodes a value whose reader's type is unknown.
 pub(crate) fn to_json(what: &str, value: impl Serialize) -> Result<Json> {
     let json = Json::typed(what, value)?;
-    let losses = loss::of_output(&json);
-    Guard::Test.check_losses("a value", format_args!("{what} has no JSON form"), &losses)?;
-    Ok(json.plain())
+    json.into_output(what)
 }
 
 /// Returns the number that people mean by an `f32`: 19.99, and not 19.989999771118164.
@@ -121,13 +121,22 @@ impl Json {
         &self,
         mut ignored: impl FnMut(Path<'_>),
     ) -> Result<T, serde_path_to_error::Error<serde_json::Error>> {
-        let text = self.to_string();
+        let text = serde_json::to_string(self).expect("all keys are strings");
         let mut reader = serde_json::Deserializer::from_str(&text);
         serde_ignored::deserialize(&mut reader, &mut ignored).or_else(|_| {
             // The errors of a `Value` are clearer, and name no column of a text that nobody sees.
             let reader = serde_ignored::Deserializer::new(self.to_value(), &mut ignored);
             serde_path_to_error::deserialize(reader)
         })
+    }
+
+    /// Checks a typed value whose reader's type is unknown, and makes it plain.
+    pub(crate) fn into_output(self, what: &str) -> Result<Self> {
+        loss::refuse(
+            format_args!("{what} has no JSON form"),
+            &loss::of_output(&self),
+        )?;
+        Ok(self.plain())
     }
 
     /// Removes what only [`Json::typed`] has.
@@ -142,16 +151,21 @@ impl Json {
     }
 
     fn plain_with(mut self, widen: fn(f32) -> f64) -> Self {
-        let plain = |json: &mut Self| mem::replace(json, NULL.clone()).plain_with(widen);
-        match &mut self {
-            Self::F32(float) => return Self::Scalar(widen(*float).into()),
-            Self::Struct(typed) => return plain(&mut typed.content),
-            Self::Twice(values) => return plain(&mut values[1]),
-            Self::Array(elements) => elements.iter_mut().for_each(|json| *json = plain(json)),
-            Self::Object(fields) => fields.values_mut().for_each(|json| *json = plain(json)),
+        self.make_plain(widen);
+        self
+    }
+
+    fn make_plain(&mut self, widen: fn(f32) -> f64) {
+        let take = |json: &mut Self| mem::replace(json, NULL.clone()).plain_with(widen);
+        match self {
+            Self::F32(float) => *self = Self::Scalar(widen(*float).into()),
+            Self::Variant(name) => *self = Self::Scalar(mem::take(name).into()),
+            Self::Struct(typed) => *self = take(&mut typed.content),
+            Self::Twice(values) => *self = take(&mut values[1]),
+            Self::Array(elements) => elements.iter_mut().for_each(|json| json.make_plain(widen)),
+            Self::Object(fields) => fields.values_mut().for_each(|json| json.make_plain(widen)),
             Self::Scalar(_) | Self::NotFinite(_) | Self::SomeNull | Self::Map(_) => {}
         }
-        self
     }
 
     /// Removes the outermost structs, and leaves their content typed.
@@ -160,6 +174,36 @@ impl Json {
             self = typed.content;
         }
         self
+    }
+
+    /// Like [`Json::into_content`], and also chooses the value that is written of two.
+    fn content(&self) -> &Self {
+        if let Self::Struct(typed) = self {
+            typed.content.content()
+        } else if let Self::Twice(values) = self {
+            values[1].content()
+        } else {
+            self
+        }
+    }
+
+    /// Returns the shape of a struct with named fields, also inside a newtype.
+    fn shape(&self) -> Option<&Shape> {
+        let Self::Struct(typed) = self else {
+            return None;
+        };
+        if typed.shape.fields.is_empty() {
+            return typed.content.shape();
+        }
+        Some(&typed.shape)
+    }
+
+    /// An enum with `serde(tag)` is written as a struct whose first field names the variant.
+    fn has_other_tag(&self, other: &Self) -> bool {
+        self.shape().is_some_and(|shape| {
+            let tags = [self, other].map(|json| json.content().field(shape.fields[0]));
+            matches!(tags, [Self::Variant(left), Self::Variant(right)] if left != right)
+        })
     }
 
     /// Turns each float without a fraction into an integer, unless parsing may have rounded it.
@@ -179,6 +223,7 @@ impl Json {
             | Self::SomeNull
             | Self::Map(_)
             | Self::F32(_)
+            | Self::Variant(_)
             | Self::Struct(_)
             | Self::Twice(_) => {}
         }
@@ -218,6 +263,9 @@ impl Json {
     fn is_identical(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Object(left), Self::Object(right)) => are_identical(left, right),
+            (Self::Struct(left), Self::Struct(right)) => {
+                left.shape == right.shape && left.content.is_identical(&right.content)
+            }
             (Self::Array(left), Self::Array(right)) => {
                 let mut pairs = left.iter().zip(right);
                 left.len() == right.len() && pairs.all(|(left, right)| left.is_identical(right))
@@ -290,6 +338,7 @@ impl Serialize for Json {
             Self::Object(fields) => serializer.collect_map(fields),
             Self::NotFinite(_) | Self::SomeNull | Self::Map(_) => serializer.serialize_unit(),
             Self::F32(float) => serializer.serialize_f64(shortest(*float)),
+            Self::Variant(name) => serializer.serialize_str(name),
             Self::Struct(typed) => typed.content.serialize(serializer),
             Self::Twice(values) => values[1].serialize(serializer),
         }

@@ -5,7 +5,6 @@ pub(crate) mod items;
 mod range;
 pub(crate) mod versions;
 
-use crate::guard::Guard;
 use crate::json::{Json, loss};
 use crate::testing::renames;
 use crate::{Error, Result, effect};
@@ -13,7 +12,6 @@ use items::Items;
 use range::Range;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use std::any::type_name;
 use std::fmt;
 use std::marker::PhantomData;
 use std::ops::RangeBounds;
@@ -29,8 +27,11 @@ use std::ops::RangeBounds;
 /// not a `V`. Propagate the error with `?`. Serializing the map, as in a reply, reads all of it.
 ///
 /// The field can't be renamed. If the field was a `BTreeMap<String, V>` before, its items move into
-/// the map with the next call. Unlike a state, a rewritten item loses the fields that `V` does not
-/// know.
+/// the map with the next call.
+///
+/// An item that a call reads and inserts again keeps the fields that `V` does not know, by [the
+/// rules for a state](crate::Entity#unknown-fields), so a call holds on to the items that it reads.
+/// To replace an item with all its fields, insert it without reading it, or remove it first.
 pub struct LazyMap<V> {
     items: Items,
     value: PhantomData<fn() -> V>,
@@ -41,7 +42,7 @@ impl<V: Serialize + DeserializeOwned> LazyMap<V> {
     pub fn get(&self, key: &str) -> Result<Option<V>> {
         self.note_use();
         let text = self.items.get(key)?;
-        text.map(|text| decode(key, &text)).transpose()
+        text.map(|text| self.decode(key, text)).transpose()
     }
 
     /// Adds or replaces an item, without reading it.
@@ -55,9 +56,9 @@ impl<V: Serialize + DeserializeOwned> LazyMap<V> {
         let json = Json::typed(&what, &value)?;
         let losses = loss::of_stored(&json, loss::round_trip::<V>);
         let problem = format_args!("{what} could not be read back");
-        Guard::Test.check_losses(type_name::<V>(), problem, &losses)?;
+        loss::refuse(problem, &losses)?;
         let text = effect::payload(&what, &json.plain())?;
-        self.items.changes.insert(key.to_owned(), Some(text));
+        self.items.insert(key, text, loss::round_trip::<V>);
         Ok(())
     }
 
@@ -97,9 +98,17 @@ impl<V: Serialize + DeserializeOwned> LazyMap<V> {
         let to = keys.end_bound().map(|key| (*key).to_owned());
         Range::new(&self.items, from, to).map(|item| {
             let (key, text) = item?;
-            let value = decode(&key, &text)?;
+            let value = self.decode(&key, text)?;
             Ok((key, value))
         })
+    }
+
+    /// Like a state, an item may have been written by newer code.
+    fn decode(&self, key: &str, text: String) -> Result<V> {
+        let value = serde_json::from_str(&text)
+            .map_err(|error| Error::retry(format!("can't read the item {key:?}: {error}")))?;
+        self.items.note_read::<V>(key, text);
+        Ok(value)
     }
 
     fn note_use(&self) {
@@ -107,12 +116,6 @@ impl<V: Serialize + DeserializeOwned> LazyMap<V> {
             renames::note_map::<V>(&stored.field, stored.versions);
         }
     }
-}
-
-/// Like a state, an item may have been written by newer code.
-fn decode<V: DeserializeOwned>(key: &str, text: &str) -> Result<V> {
-    serde_json::from_str(text)
-        .map_err(|error| Error::retry(format!("can't read the item {key:?}: {error}")))
 }
 
 impl<V> Default for LazyMap<V> {

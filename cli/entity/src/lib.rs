@@ -50,6 +50,7 @@ mod app;
 mod background_task;
 mod batch;
 mod call;
+mod carry;
 #[cfg(feature = "client")]
 pub mod client;
 mod context;
@@ -58,7 +59,6 @@ mod deletion;
 mod effect;
 mod entity;
 mod error;
-mod guard;
 mod hook;
 mod index;
 mod json;

@@ -55,6 +55,26 @@ pub(crate) fn catch<T>(run: impl FnOnce() -> T) -> Result<T, Panic> {
     })
 }
 
+/// Like [`catch`], for code that is stopped by unwinding on purpose, which must not poison the
+/// locks that it holds. A lock is not poisoned if its thread was already unwinding when it took it.
+pub(crate) fn catch_unpoisoned<T>(run: impl FnOnce() -> T) -> Option<T> {
+    struct OnDrop<F: FnMut()>(F);
+
+    impl<F: FnMut()> Drop for OnDrop<F> {
+        fn drop(&mut self) {
+            self.0();
+        }
+    }
+
+    let mut run = Some(run);
+    let mut result = None;
+    let _ = catch(|| {
+        let _unwinding = OnDrop(|| result = run.take().and_then(|run| catch(run).ok()));
+        panic::resume_unwind(Box::new(()));
+    });
+    result
+}
+
 /// Like [`catch`], for code whose panic counts as its error.
 pub(crate) fn as_error<T>(run: impl FnOnce() -> crate::Result<T>) -> crate::Result<T> {
     catch(run).unwrap_or_else(|panic| {

@@ -6,7 +6,6 @@
 
 use crate::call::{Call, RESULT};
 use crate::effect::{self, Amendment};
-use crate::guard::Guard;
 use crate::json::Json;
 use crate::{Entity, Error, Result, Task};
 use chatroom_entity_protocol::Invocation;
@@ -19,18 +18,13 @@ use std::time::Duration;
 /// Setting a name, delay or timeout on a message to an agent fails the call.
 pub struct Sent<'a, E> {
     effect: &'a mut Result<String>,
-    guard: Guard<'a>,
     entity: PhantomData<fn(E)>,
 }
 
 impl<'a, E: Entity> Sent<'a, E> {
-    pub(crate) fn new(effect: &'a mut Result<String>, guard: Guard<'a>) -> Self {
+    pub(crate) fn new(effect: &'a mut Result<String>) -> Self {
         let entity = PhantomData;
-        Self {
-            effect,
-            guard,
-            entity,
-        }
+        Self { effect, entity }
     }
 
     /// Names the send for [`Context::cancel`](crate::Context::cancel), and cancels the timer, send
@@ -59,7 +53,7 @@ impl<'a, E: Entity> Sent<'a, E> {
     /// result arrives.
     pub fn then<T>(self, callback: impl FnOnce(Result<T>) -> E::Call) {
         let call = callback(Err(Error::failed("the result has not arrived yet")));
-        match encode_callback::<E>(&call, self.guard) {
+        match encode_callback::<E>(&call) {
             Ok((handler, arguments)) => self.amend(Ok(Amendment::Callback(Invocation {
                 handler: &handler,
                 arguments: &arguments,
@@ -115,8 +109,8 @@ impl<'a, E: Entity, T: Task> Started<'a, E, T> {
 }
 
 /// Returns the handler, and its arguments without the result.
-fn encode_callback<E: Entity>(call: &E::Call, guard: Guard<'_>) -> Result<(String, String)> {
-    let mut call = Call::encode_checked::<E>(call, guard)?;
+fn encode_callback<E: Entity>(call: &E::Call) -> Result<(String, String)> {
+    let mut call = Call::encode_exact::<E>(call)?;
     let has_result = if let Json::Object(fields) = &mut call.arguments {
         fields.shift_remove(RESULT).is_some()
     } else {

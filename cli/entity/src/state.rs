@@ -1,16 +1,12 @@
 //! Reads and writes states so that old and new code can alternate on the same state.
-//!
-//! A stored field is *unknown* if it is absent when the freshly read struct is serialized again.
-//! Such fields are copied into the new state.
 
-use crate::guard::Guard;
+use crate::carry::{self, Rewrite};
 use crate::json::loss::{self, Kind};
 use crate::json::{self, Json, Object};
 use crate::lazy_map::field::{self, Maps};
 use crate::lazy_map::versions::Versions;
 use crate::reader::Reader;
 use crate::{Entity, Error, Result, Value, aliases, defaults, names, upgrade};
-use std::collections::{BTreeMap, VecDeque};
 use std::mem;
 use std::sync::Arc;
 
@@ -82,9 +78,8 @@ impl Original {
         Ok(names.find(is_changed).cloned())
     }
 
-    pub(crate) fn save<E: Entity>(self, entity: &E, guard: Guard<'_>) -> Result<Changes> {
-        let (typed, maps) = split_typed(entity)?;
-        let mut new = plain(typed.clone());
+    pub(crate) fn save<E: Entity>(self, entity: &E) -> Result<Changes> {
+        let (typed, mut maps) = split_typed(entity)?;
         if !maps.keys().eq(self.maps.keys()) {
             return Err(Error::failed(
                 "a `LazyMap` has come or gone: expected it in every state, and not in an `Option`",
@@ -92,8 +87,7 @@ impl Original {
         }
         // Only a key with a state is listed, and has its maps read.
         let has_first_items = self.is_new && maps != self.maps;
-        let is_same = json::are_identical(&new, &self.known)
-            && typed == self.typed
+        let is_same = json::are_identical(&typed, &self.typed)
             && !self.upgraded
             && !has_first_items
             && self.is_repeatable::<E>()?;
@@ -101,33 +95,49 @@ impl Original {
         if is_same && self.is_new {
             return Ok(changes);
         }
+        let typed = Json::Object(typed);
+        let mut unstable = Object::new();
+        if !is_same {
+            unstable = self.check::<E>(&typed)?;
+        }
+        let rewrite = (!is_same).then(|| Rewrite {
+            stored: (self.stored != self.known).then_some(Json::Object(self.stored)),
+            known: Json::Object(self.typed),
+            new: &typed,
+            declared: || names::of::<E>().fields,
+            round_trip: round_trip::<E>,
+        });
+        let merged = carry::unknown_data(rewrite.as_ref(), &self.maps, &mut maps)?;
         for (name, items) in &maps {
             changes
                 .maps
                 .extend(items.effects(name, Versions::of::<E>(), self.is_new)?);
         }
-        if !is_same {
-            self.check::<E>(typed, &mut new, guard)?;
-            changes.state = Some(self.merge::<E>(new));
+        if !is_same && let Json::Object(mut new) = merged.unwrap_or_else(|| typed.plain()) {
+            new.extend(unstable);
+            changes.state = Some(with_version::<E>(new));
         }
         Ok(changes)
     }
 
     /// Fails the call that makes a state unreadable, which would otherwise block all later calls,
     /// or that leaves a state which they would read as another one.
-    fn check<E: Entity>(&self, typed: Object, new: &mut Object, guard: Guard<'_>) -> Result<()> {
+    ///
+    /// Returns the fields that must stay as they are stored: the call has not changed them, but
+    /// writing them again would.
+    fn check<E: Entity>(&self, typed: &Json) -> Result<Object> {
+        let new = typed.as_object().expect("a state is an object");
         const UNREADABLE: &str = "the new state could not be read back";
         // Reading takes this field away, so only a constant that repeats the version survives.
         if let Some(value) = new.get(VERSION)
-            && (value.to_value() != E::VERSION || self.known.get(VERSION) != Some(value))
+            && (value.to_value() != E::VERSION || self.typed.get(VERSION) != Some(value))
         {
             return Err(Error::failed(format!(
                 "{UNREADABLE}: {VERSION}: expected another name, since this one holds its version"
             )));
         }
-        let mut losses = loss::of_stored(&Json::Object(typed), |json| {
-            let state = json.as_object().expect("a state is an object");
-            round_trip::<E>(state).map_err(|error| with_flattened_field::<E>(error, state))
+        let mut losses = loss::of_stored(typed, |json| {
+            round_trip::<E>(json).map_err(|error| with_flattened_field::<E>(error, json))
         });
         let mut fields = losses.iter().filter_map(|loss| loss.field());
         if let Some(name) = fields.find(|name| !new.contains_key(*name)) {
@@ -135,12 +145,11 @@ impl Original {
                 "the new state leaves out `{name}`, which would be read back as its default"
             )));
         }
-        // A field that this call has not changed stops drifting if it stays as it is stored.
         let mut kept = Object::new();
         losses.retain(|loss| {
-            if loss.kind == Kind::Drifts
+            if loss.kind == Kind::Changed
                 && let Some(name) = loss.field()
-                && new.get(name) == self.known.get(name)
+                && new.get(name) == self.typed.get(name)
                 && let Some(stored) = self.stored.get(name)
             {
                 kept.entry(name.clone()).or_insert_with(|| stored.clone());
@@ -148,27 +157,8 @@ impl Original {
             }
             true
         });
-        new.extend(kept);
-        guard.check_losses(E::NAME, UNREADABLE, &losses)
-    }
-
-    /// Adds the unknown fields to a new state.
-    fn merge<E: Entity>(mut self, mut new: Object) -> Json {
-        // A field's alias looks unknown, but can't be stored beside the field's current name.
-        let fields = names::of::<E>().fields;
-        self.stored
-            .retain(|name, _| self.known.contains_key(name) || !fields.contains(&name.as_str()));
-        for (name, stored) in self.stored {
-            if self.known.get(&name) == Some(&stored) {
-                continue;
-            }
-            let mut merged = new.clone();
-            keep_field(name, stored, &self.known, &mut merged);
-            if merged != new && are_read_alike::<E>(&new, &merged) {
-                new = merged;
-            }
-        }
-        with_version::<E>(new)
+        loss::refuse(UNREADABLE, &losses)?;
+        Ok(kept)
     }
 
     /// Returns whether reading the state again gives the same value. It does not if a missing
@@ -250,113 +240,57 @@ fn upgrade<E: Entity>(state: &mut Object) -> Result<bool> {
 
 pub(crate) fn read<E: Entity>(stored: &Object, reader: Option<&Arc<Reader>>) -> Result<E> {
     let (defaults, maps) = split(&E::default())?;
-    field::join(stored, &maps, Versions::of::<E>(), reader, |stored| {
-        read_with(stored, defaults)
-    })
+    field::join(
+        stored.clone(),
+        &maps,
+        Versions::of::<E>(),
+        reader,
+        |stored| read_with(stored, defaults),
+    )
 }
 
-fn read_with<E: Entity>(stored: &Object, mut defaults: Object) -> Result<E> {
-    defaults.retain(|name, _| !stored.contains_key(name));
+fn read_with<E: Entity>(mut state: Object, mut defaults: Object) -> Result<E> {
+    defaults.retain(|name, _| !state.contains_key(name));
+    let stored = state.len();
+    state.extend(defaults);
+    let mut state = Json::Object(state);
     loop {
-        let state = Json::Object(stored.clone().into_iter().chain(defaults.clone()).collect());
         let error = match state.read(|_| {}) {
             Ok(entity) => return Ok(entity),
             Err(error) => error,
         };
         // A field that is stored under its alias needs no default.
-        let duplicate = state.as_object().and_then(aliases::duplicate_field::<E>);
-        if duplicate
-            .and_then(|name| defaults.shift_remove(name))
-            .is_none()
+        if let Json::Object(fields) = &mut state
+            && let Some(name) = aliases::duplicate_field::<E>(fields)
+            && fields.get_index_of(name) >= Some(stored)
         {
+            fields.shift_remove(name);
+        } else {
             return Err(Error::failed(error));
         }
     }
 }
 
-fn round_trip<E: Entity>(state: &Object) -> Result<Json> {
+fn round_trip<E: Entity>(state: &Json) -> Result<Json> {
+    let state = state.as_object().expect("a state is an object");
     let (typed, _) = split_typed(&read::<E>(state, None)?)?;
     Ok(Json::Object(typed))
 }
 
 /// serde knows no path below `serde(flatten)`, so this looks for a field that is unreadable alone.
-fn with_flattened_field<E: Entity>(error: Error, state: &Object) -> Error {
-    let culprit = state.iter().find(|&(name, json)| {
-        let alone = [(name.clone(), json.clone())].into();
-        read::<E>(&alone, None).is_err_and(|other| other == error)
-    });
+fn with_flattened_field<E: Entity>(error: Error, state: &Json) -> Error {
+    let culprit = state
+        .as_object()
+        .into_iter()
+        .flatten()
+        .find(|&(name, json)| {
+            let alone = [(name.clone(), json.clone())].into();
+            read::<E>(&alone, None).is_err_and(|other| other == error)
+        });
     match culprit {
         Some((name, _)) if error.reason().split(['.', ':', '[']).next() != Some(name) => {
             Error::failed(format!("{name}: {}", error.reason()))
         }
         _ => error,
-    }
-}
-
-/// Returns whether what `merged` adds to a state is really unknown. A nested alias is not, nor is
-/// a key that reading normalizes: either would bring back what the handler has removed.
-fn are_read_alike<E: Entity>(new: &Object, merged: &Object) -> bool {
-    let (Ok(without), Ok(with)) = (round_trip::<E>(new), round_trip::<E>(merged)) else {
-        return false;
-    };
-    // A state that differs from one reading to the next proves nothing.
-    let varies = |_| round_trip::<E>(new).is_ok_and(|again| !loss::is_none(&without, &again));
-    loss::is_none(&without, &with) || (0..loss::REPEATS).any(varies)
-}
-
-fn keep_field(name: String, stored: Json, known: &Object, new: &mut Object) {
-    match (known.get(&name), new.get_mut(&name)) {
-        (Some(known), Some(new)) => keep_unknown(stored, known, new),
-        (None, None) => drop(new.insert(name, stored)),
-        // The handler has added or removed the field.
-        (None, Some(_)) | (Some(_), None) => {}
-    }
-}
-
-fn keep_unknown(stored: Json, known: &Json, new: &mut Json) {
-    match (stored, known, new) {
-        (Json::Object(stored), Json::Object(known), Json::Object(new)) => {
-            for (name, stored) in stored {
-                keep_field(name, stored, known, new);
-            }
-        }
-        // Elements move, so they are recognized by their content.
-        (Json::Array(stored), Json::Array(known), Json::Array(new)) => {
-            let mut by_content = BTreeMap::<_, VecDeque<_>>::new();
-            for (stored, known) in stored.into_iter().zip(known) {
-                // Reading a set may have changed its order.
-                if agree(&stored, known) {
-                    by_content
-                        .entry(known.to_string())
-                        .or_default()
-                        .push_back((stored, known));
-                }
-            }
-            for element in new {
-                let equal = by_content.get_mut(&element.to_string());
-                if let Some((stored, known)) = equal.and_then(VecDeque::pop_front) {
-                    keep_unknown(stored, known, element);
-                }
-            }
-        }
-        _ => {}
-    }
-}
-
-/// Returns whether two values are equal in all fields that both have.
-fn agree(left: &Json, right: &Json) -> bool {
-    match (left, right) {
-        (Json::Object(left), Json::Object(right)) => left
-            .iter()
-            .all(|(name, left)| right.get(name).is_none_or(|right| agree(left, right))),
-        (Json::Array(left), Json::Array(right)) => {
-            left.len() == right.len()
-                && left
-                    .iter()
-                    .zip(right)
-                    .all(|(left, right)| agree(left, right))
-        }
-        (Json::Scalar(stored), Json::Scalar(known)) => json::is_spelling_of(stored, known),
-        _ => left == right,
     }
 }

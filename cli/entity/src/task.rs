@@ -195,7 +195,7 @@ fn dispatch(attempt: Attempt<'_>, link: &Link, mocks: Option<&mut Mocks>) -> Res
 pub(crate) fn call<E: Entity>(task: &Task<'_>) -> Result<E::Call> {
     let call = Call::parse(task.invocation)?;
     match task.origin {
-        Origin::Entity | Origin::Timer => call.decode::<E>(),
+        Origin::Entity | Origin::Timer => call.decode_pending::<E>(),
         Origin::Callback(result) => call.decode_callback::<E>(&from_outcome(result)?),
         Origin::Client | Origin::Query | Origin::Job(_) | Origin::Authorize | Origin::Unknown => {
             call.decode_public::<E>()
@@ -224,14 +224,13 @@ fn run<E: Entity>(attempt: Attempt<'_>, mocks: Option<&mut Mocks>) -> Result<Eff
         Error::retry(error.reason())
     })?;
     let (mut entity, original) = load::<E>(attempt)?;
-    let is_test = mocks.is_some();
     let mut context = Context::new(attempt, mocks);
     let reply = entity.handle(&mut context, call)?;
     if is_query {
         return context.finish_query(reply, &original, &entity);
     }
     if context.deletions > 0 {
-        deletion::check(attempt, context.deletions, &original, &entity, is_test)?;
+        deletion::check(attempt, context.deletions, &original, &entity)?;
     }
     context.finish(reply, original, &entity)
 }

@@ -4,8 +4,8 @@
 //! again, and the two outputs of [`Json::typed`] are compared. This misses whatever `Serialize`
 //! hides.
 
-use super::{Json, NULL, Struct};
-use crate::{Error, Result, Value};
+use super::{Json, NULL};
+use crate::{Error, Result};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -13,20 +13,18 @@ use std::fmt;
 
 /// How often a trip must have the same outcome before a difference is blamed on the value, and not
 /// on a nonce, a clock or the order of a hash table.
-pub(crate) const REPEATS: usize = 32;
+const REPEATS: usize = 32;
 
-/// How many further trips a value gets to stop changing. A conversion that truncates may need a
-/// few, and an escape may double a text with each.
-const TRIPS_TO_SETTLE: usize = 6;
+/// Reads a value as its type, and writes it again.
+pub(crate) type RoundTrip = fn(&Json) -> Result<Json>;
 
 /// A part of a value that is not read as it was written.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Loss {
     path: Vec<String>,
     pub(crate) kind: Kind,
 }
 
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(PartialEq)]
 pub(crate) enum Kind {
     NotFinite(String),
     Unreadable(String),
@@ -39,10 +37,10 @@ pub(crate) enum Kind {
     },
     /// A struct leaves out a field, which then gets another value.
     Omitted,
-    /// It changes again each time that it is stored.
-    Drifts,
     SomeNull,
-    /// Any other change. A deserializer that normalizes makes one on purpose.
+    /// A `None` is read as `Some(None)`.
+    NoneAsSome,
+    /// Any other change.
     Changed,
 }
 
@@ -52,100 +50,70 @@ pub(crate) fn round_trip<T: Serialize + DeserializeOwned>(json: &Json) -> Result
     Json::typed("the value", value)
 }
 
+/// Fails if there is a loss, and names the one that explains most.
+pub(crate) fn refuse(what: impl fmt::Display, losses: &[Loss]) -> Result<()> {
+    match losses.iter().min_by_key(|loss| loss.kind == Kind::Changed) {
+        Some(loss) => Err(Error::failed(format!("{what}: {loss}"))),
+        None => Ok(()),
+    }
+}
+
 /// Returns the losses of a value whose reader's type is unknown.
-pub(crate) fn of_output(written: &Json) -> Vec<Loss> {
+pub(super) fn of_output(written: &Json) -> Vec<Loss> {
     let mut losses = compare(written, None);
     // Overriding a flattened field is a way to build a reply.
-    for loss in losses.iter_mut().filter(|loss| loss.kind == Kind::Shadowed) {
-        loss.kind = Kind::Changed;
-    }
+    losses.retain(|loss| loss.kind != Kind::Shadowed);
     losses
 }
 
-/// Returns the losses of arguments, for which leaving out a field asks for its default.
-pub(crate) fn of_arguments(written: &Json, read_back: Result<Json>) -> Vec<Loss> {
-    let mut losses = between(written, &read_back);
-    losses.retain(|loss| loss.kind != Kind::Omitted);
+/// Returns the losses of a client's arguments. They are input, which a type may normalize or
+/// complete with defaults, and whose receiver may have other code.
+pub(crate) fn of_input(written: &Json, read_back: &Result<Json>) -> Vec<Loss> {
+    let mut losses = between(written, read_back);
+    losses.retain(|loss| {
+        !matches!(
+            loss.kind,
+            Kind::Changed | Kind::Omitted | Kind::Unreadable(_)
+        )
+    });
     losses
 }
 
-/// Returns the losses of a state or an item, which makes the trip many times.
+/// Returns the losses of a state, an item, or the arguments of pending work.
 pub(crate) fn of_stored(written: &Json, round_trip: impl Fn(&Json) -> Result<Json>) -> Vec<Loss> {
     let first = round_trip(written);
     let mut losses = between(written, &first);
-    excuse_derived_fields(&mut losses, written, &round_trip);
-    if losses.iter().any(|loss| loss.kind == Kind::Changed)
-        && let Ok(first) = first
-    {
-        let changes =
-            |json| -> BTreeSet<_> { between(&first, &round_trip(json)).into_iter().collect() };
-        let mut drifting = changes(&first);
-        for _ in 0..REPEATS {
-            if drifting.is_empty() {
-                break;
-            }
-            let noise = changes(written);
-            drifting.retain(|loss| !noise.contains(loss));
-            losses.retain(|loss| !noise.contains(loss));
-        }
-        let mut latest = Ok(first);
-        for _ in 0..TRIPS_TO_SETTLE {
-            if !drifting.is_empty()
-                && let Ok(json) = latest
-            {
-                latest = round_trip(&json);
-                drifting = &drifting & &between(&json, &latest).into_iter().collect();
-            }
-        }
-        for loss in &mut losses {
-            if loss.kind == Kind::Changed && drifting.contains(loss) {
-                loss.kind = Kind::Drifts;
-            }
-        }
+    if let Ok(first) = first {
+        remove_noise(&mut losses, &first, || round_trip(written));
     }
     losses
 }
 
-/// Leaving out a field loses nothing if reading would fill in a `null` as well.
-fn excuse_derived_fields(
-    losses: &mut [Loss],
-    written: &Json,
+/// Returns whether `json` is read like `model`, whose round trip has given `expected`.
+pub(super) fn is_read_as(
+    json: &Json,
+    expected: &Json,
+    model: &Json,
     round_trip: impl Fn(&Json) -> Result<Json>,
-) {
-    let is_omitted = |loss: &Loss| loss.kind == Kind::Omitted;
-    if !losses.iter().any(is_omitted) {
-        return;
-    }
-    let mut explicit = written.clone().plain();
-    for loss in losses.iter().filter(|loss| is_omitted(loss)) {
-        add_null(&mut explicit, &loss.path);
-    }
-    let remaining: BTreeSet<_> = between(written, &round_trip(&explicit))
-        .into_iter()
-        .collect();
-    for loss in losses {
-        if is_omitted(loss) && remaining.contains(loss) {
-            loss.kind = Kind::Changed;
-        }
-    }
+) -> bool {
+    let Ok(read) = round_trip(json) else {
+        return false;
+    };
+    let mut losses = compare(expected, Some(&read));
+    remove_noise(&mut losses, expected, || round_trip(model));
+    losses.is_empty()
 }
 
-fn add_null(json: &mut Json, path: &[String]) {
-    match (json, path) {
-        (Json::Object(fields), [name, rest @ ..]) => {
-            add_null(fields.entry(name.clone()).or_insert(NULL.clone()), rest);
+/// A part that differs from one trip to the next proves nothing.
+fn remove_noise(losses: &mut Vec<Loss>, first: &Json, again: impl Fn() -> Result<Json>) {
+    for _ in 0..REPEATS {
+        if !losses.iter().any(|loss| loss.kind == Kind::Changed) {
+            return;
         }
-        (Json::Array(elements), [index, rest @ ..]) => {
-            let index: usize = index.parse().expect("the path is one of this value");
-            add_null(&mut elements[index], rest);
-        }
-        _ => {}
+        let noise = between(first, &again());
+        let noise: BTreeSet<_> = noise.iter().map(Loss::place).collect();
+        losses.retain(|loss| loss.kind != Kind::Changed || !noise.contains(loss.place()));
     }
-}
-
-/// Returns whether two writings are of the same value.
-pub(crate) fn is_none(left: &Json, right: &Json) -> bool {
-    compare(left, Some(right)).is_empty()
 }
 
 fn between(written: &Json, read_back: &Result<Json>) -> Vec<Loss> {
@@ -164,13 +132,16 @@ fn compare(written: &Json, read: Option<&Json>) -> Vec<Loss> {
     let kind = match (written, read) {
         (Json::NotFinite(float), _) => Kind::NotFinite(float.clone()),
         (Json::SomeNull, Some(_)) => Kind::SomeNull,
+        (_, Some(Json::SomeNull)) if *written == NULL => Kind::NoneAsSome,
         (Json::Twice(_), Some(Json::Twice(_))) => Kind::Changed,
-        (Json::Twice(_), _) => Kind::Shadowed,
-        (Json::Struct(left), Some(Json::Struct(right))) if has_other_tag(left, right) => {
-            // serde does not mistake a tag, so the type has chosen the other variant.
-            let mut losses = compare_fields(&left.content, Some(&right.content), || Kind::Changed);
-            losses.retain(|loss| !matches!(loss.kind, Kind::OtherType { .. }));
+        (Json::Twice(values), _) => {
+            let mut losses = compare(&values[1], None);
+            losses.push(Kind::Shadowed.into());
             return losses;
+        }
+        // serde does not mistake a tag, so the type has chosen the other variant.
+        (_, Some(read)) if written.has_other_tag(read) && written.shape() != read.shape() => {
+            Kind::Changed
         }
         (Json::Struct(left), Some(Json::Struct(right))) if left.shape != right.shape => {
             Kind::OtherType {
@@ -188,24 +159,10 @@ fn compare(written: &Json, read: Option<&Json>) -> Vec<Loss> {
         (_, Some(Json::Struct(right))) => return compare(written, Some(&right.content)),
         (Json::Object(_), _) => return compare_fields(written, read, || Kind::Changed),
         (Json::Array(elements), _) => return compare_elements(elements, read),
-        (_, Some(read)) if !is_rounding(written, read) => Kind::Changed,
+        (_, Some(read)) if !is_same_scalar(written, read) => Kind::Changed,
         _ => return Vec::new(),
     };
     vec![kind.into()]
-}
-
-/// An enum with `serde(tag)` is written as a struct whose first field is a text.
-fn has_other_tag(left: &Struct, right: &Struct) -> bool {
-    let Some(tag) = left.shape.fields.first() else {
-        return false;
-    };
-    // With `serde(content)`, variants have the same two fields.
-    let may_be_enum = left.shape != right.shape || left.shape.fields.len() == 2;
-    may_be_enum
-        && matches!(
-            (left.content.field(tag), right.content.field(tag)),
-            (Json::Scalar(Value::String(left)), Json::Scalar(Value::String(right))) if left != right
-        )
 }
 
 /// `added` describes a field that only `read` has.
@@ -254,8 +211,11 @@ fn compare_elements(written: &[Json], read: Option<&Json>) -> Vec<Loss> {
 }
 
 /// A conversion of units and its inverse may not restore the last bits of a float.
-fn is_rounding(written: &Json, read: &Json) -> bool {
+fn is_same_scalar(written: &Json, read: &Json) -> bool {
     let epsilon = match (written, read) {
+        (Json::Variant(_), _) | (_, Json::Variant(_)) => {
+            return written.to_value() == read.to_value();
+        }
         (Json::F32(_), Json::F32(_)) => f64::from(f32::EPSILON),
         (Json::Scalar(left), Json::Scalar(right)) if left.is_f64() && right.is_f64() => {
             f64::EPSILON
@@ -270,6 +230,18 @@ impl Loss {
     /// Returns the outermost field that has the part.
     pub(crate) fn field(&self) -> Option<&String> {
         self.path.first()
+    }
+
+    /// Returns the path of the whole value that varies if this part does. Random bytes differ in
+    /// other places each time, and a `SystemTime` seldom in its seconds.
+    fn place(&self) -> &[String] {
+        let is_name =
+            |step: &String| step.parse::<usize>().is_err() && !step.ends_with("_since_epoch");
+        &self.path[..self
+            .path
+            .iter()
+            .rposition(is_name)
+            .map_or(0, |last| last + 1)]
     }
 
     fn within(mut self, step: impl ToString) -> Self {
@@ -303,11 +275,11 @@ impl fmt::Display for Loss {
             Kind::Unreadable(reason) => reason,
             Kind::Shadowed => "expected one value of this name, got two",
             Kind::Omitted => "it is left out, and would be read back as its default",
-            Kind::Drifts => "it changes with each write: expected reading to undo writing",
+            Kind::NoneAsSome => "it is `None`, and would be read back as `Some(None)`",
             Kind::SomeNull => {
                 "expected a `Some` whose content is not null, since it becomes `None`"
             }
-            Kind::Changed => "it is read as another value than was written",
+            Kind::Changed => "it is read as another value: expected reading to undo writing",
         })
     }
 }

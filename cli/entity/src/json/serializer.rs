@@ -79,7 +79,7 @@ impl ser::Serializer for Serializer {
     }
 
     fn serialize_unit_variant(self, _: &str, _: u32, variant: &str) -> Result<Json> {
-        self.serialize_str(variant)
+        Ok(Json::Variant(variant.to_owned()))
     }
 
     fn serialize_newtype_struct<T: Serialize + ?Sized>(
@@ -269,8 +269,18 @@ macro_rules! serialize_fields {
                 name: &'static str,
                 value: &T,
             ) -> Result<()> {
+                let mut json = value.serialize(Serializer);
+                // Derived code passes a bare `str` only as the tag of an enum.
+                if self.shape.fields.is_empty()
+                    && type_name::<T>() == "str"
+                    && let Ok(Json::Scalar(Value::String(tag))) = &mut json
+                    && name != NUMBER
+                    && name != RAW_VALUE
+                {
+                    json = Ok(Json::Variant(std::mem::take(tag)));
+                }
                 self.shape.fields.push(name);
-                self.insert(name.to_owned(), value.serialize(Serializer))
+                self.insert(name.to_owned(), json)
             }
 
             fn skip_field(&mut self, name: &'static str) -> Result<()> {

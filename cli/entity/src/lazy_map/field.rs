@@ -6,17 +6,15 @@
 
 use super::LazyMap;
 use super::items::{Items, Stored};
-use super::range::Range;
 use super::versions::Versions;
 use crate::json::{Json, MAP, NULL, Object};
 use crate::reader::Reader;
 use crate::{Error, Result, Value};
-use serde::de::{self, Deserialize, Deserializer};
+use serde::de::{self, Deserialize, DeserializeOwned, Deserializer};
 use serde::ser::{self, Serialize, SerializeMap, Serializer};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::marker::PhantomData;
-use std::ops::Bound::Unbounded;
 use std::sync::Arc;
 use std::thread::LocalKey;
 
@@ -70,16 +68,15 @@ pub(crate) fn split(entity: &impl Serialize) -> Result<(Json, Maps)> {
 /// Gives `state` a field for each map, and calls `read` on it. With a reader, the maps continue the
 /// stored ones, and an object in their place becomes their changes.
 pub(crate) fn join<T>(
-    state: &Object,
+    mut state: Object,
     maps: &Maps,
     versions: Versions,
     reader: Option<&Arc<Reader>>,
-    read: impl FnOnce(&Object) -> Result<T>,
+    read: impl FnOnce(Object) -> Result<T>,
 ) -> Result<T> {
     if maps.is_empty() {
         return read(state);
     }
-    let mut state = state.clone();
     for name in maps.keys() {
         let items = state.shift_remove(name);
         let items = items.filter(|items| *items != NULL);
@@ -95,10 +92,10 @@ pub(crate) fn join<T>(
         state.insert(name.clone(), field);
     }
     let _scope = reader.map(|reader| Scope::enter(&READER, (Arc::clone(reader), versions)));
-    read(&state)
+    read(state)
 }
 
-impl<V> Serialize for LazyMap<V> {
+impl<V: Serialize + DeserializeOwned> Serialize for LazyMap<V> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let index = WRITTEN.with_borrow_mut(|written| {
             let written = written.as_mut()?;
@@ -109,9 +106,14 @@ impl<V> Serialize for LazyMap<V> {
             return serializer.serialize_newtype_struct(MAP, &index);
         }
         let mut object = serializer.serialize_map(None)?;
-        for item in Range::new(&self.items, Unbounded, Unbounded) {
-            let (key, text) = item.map_err(|error| ser::Error::custom(error.reason()))?;
-            let value: Json = serde_json::from_str(&text).map_err(ser::Error::custom)?;
+        // The stored text may have fields that `V` no longer has, or hides.
+        for item in self.iter() {
+            let (key, value) = item.map_err(|error| {
+                if let Some(stored) = &self.items.stored {
+                    stored.reader.fail(&error);
+                }
+                ser::Error::custom(error.reason())
+            })?;
             object.serialize_entry(&key, &value)?;
         }
         object.end()
@@ -133,7 +135,11 @@ impl<'de, V> Deserialize<'de> for LazyMap<V> {
         let change = |(key, value): (&String, &Json)| (key.clone(), Some(value.to_string()));
         let changes = object.iter().map(change).collect();
         Ok(Self {
-            items: Items { stored, changes },
+            items: Items {
+                stored,
+                changes,
+                ..Items::default()
+            },
             value: PhantomData,
         })
     }

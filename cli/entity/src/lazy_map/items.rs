@@ -1,12 +1,16 @@
 //! The items of a map as JSON: a call's changes on top of what the server has.
 
 use super::versions::Versions;
+use crate::json::loss::{self, RoundTrip};
 use crate::json::{Json, NULL};
 use crate::reader::Reader;
 use crate::{Error, Result, effect};
 use chatroom_entity_protocol::read::{self, Direction, Read};
 use chatroom_entity_protocol::{Effect, is_name};
-use std::collections::BTreeMap;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
 use std::ops::Bound;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -15,16 +19,32 @@ pub(crate) struct Items {
     /// `None` if the changes are all that there is, as after `clear`.
     pub(super) stored: Option<Arc<Stored>>,
     /// A removed item has no value.
-    pub(super) changes: BTreeMap<String, Option<String>>,
+    pub(crate) changes: BTreeMap<String, Option<String>>,
+    /// The keys that were removed before they got their new value.
+    pub(super) replaced: BTreeSet<String>,
+    /// That of the values' type, once one has been inserted.
+    pub(super) round_trip: Option<RoundTrip>,
+}
+
+/// An item as a handler was given it.
+pub(crate) struct Seen {
+    pub(crate) key: String,
+    pub(crate) text: String,
+    pub(crate) round_trip: RoundTrip,
+    /// Whether it came from the changes, and not from the server.
+    is_local: bool,
+    /// A quick test, which may be false for a text that is only spelled differently.
+    pub(crate) is_all_known: fn(&str) -> bool,
 }
 
 /// The committed items of one map.
 pub(super) struct Stored {
     pub(super) field: String,
     pub(super) versions: Versions,
-    reader: Arc<Reader>,
+    pub(super) reader: Arc<Reader>,
     /// The keys that have been asked for one by one.
     known: Mutex<BTreeMap<String, Option<String>>>,
+    seen: Mutex<Vec<Seen>>,
 }
 
 pub(super) struct Page {
@@ -40,6 +60,7 @@ impl Stored {
             versions,
             reader,
             known: Mutex::default(),
+            seen: Mutex::default(),
         }
     }
 
@@ -92,6 +113,62 @@ impl Items {
                 .map(|item| stored.value(key, item))
                 .transpose(),
             (None, _) => Ok(None),
+        }
+    }
+
+    pub(super) fn note_read<V: Serialize + DeserializeOwned>(&self, key: &str, text: String) {
+        if let Some(stored) = &self.stored {
+            let mut seen = stored.seen.lock().unwrap_or_else(PoisonError::into_inner);
+            seen.push(Seen {
+                key: key.to_owned(),
+                text,
+                round_trip: loss::round_trip::<V>,
+                is_local: self.changes.contains_key(key),
+                is_all_known: |text| {
+                    let value = serde_json::from_str::<V>(text).ok();
+                    let known = value.and_then(|value| Json::typed("the item", value).ok());
+                    known.is_some_and(|known| known.to_string() == text)
+                },
+            });
+        }
+    }
+
+    /// Returns the items that the handler has read from this map, and that `new` no longer has in
+    /// the same form.
+    pub(crate) fn take_outdated(&self, new: &Self) -> Vec<Seen> {
+        let Some(stored) = &self.stored else {
+            return Vec::new();
+        };
+        let mut seen = mem::take(&mut *stored.seen.lock().unwrap_or_else(PoisonError::into_inner));
+        let has = |items: &Self, item: &Seen| {
+            items.changes.get(&item.key).and_then(Option::as_ref) == Some(&item.text)
+        };
+        seen.retain(|item| {
+            // A call begins with changes if its items are still in the state.
+            let is_original = !item.is_local || has(self, item);
+            let is_touched = new.stored.is_none() || new.changes.contains_key(&item.key);
+            is_original && is_touched && !has(new, item)
+        });
+        seen.sort_by(|left, right| left.key.cmp(&right.key));
+        seen.dedup_by(|left, right| left.key == right.key);
+        seen
+    }
+
+    /// Returns the key and the text of each new value, if the handler has inserted any.
+    pub(crate) fn inserted(&self) -> impl Iterator<Item = (&String, &String, RoundTrip)> {
+        let changes = self.changes.iter();
+        changes.filter_map(|(key, text)| Some((key, text.as_ref()?, self.round_trip?)))
+    }
+
+    /// Returns whether the item with this key was removed before it got its new value.
+    pub(crate) fn is_replaced(&self, key: &str) -> bool {
+        self.stored.is_none() || self.replaced.contains(key)
+    }
+
+    pub(super) fn insert(&mut self, key: &str, text: String, round_trip: RoundTrip) {
+        self.round_trip = Some(round_trip);
+        if self.changes.insert(key.to_owned(), Some(text)) == Some(None) {
+            self.replaced.insert(key.to_owned());
         }
     }
 

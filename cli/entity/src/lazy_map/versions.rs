@@ -64,9 +64,11 @@ impl Versions {
         Ok(self.read(map, key, &item)?.to_string())
     }
 
-    /// Spares a map without versions the parsing.
+    /// Spares a map without versions the parsing. An import may spell the mark with escapes.
     fn is_plain(self, map: &str, text: &str) -> bool {
-        self.current(map) == 1 && !text.contains(MARK)
+        self.current(map) == 1
+            && !(text.trim_start().starts_with('[')
+                && (text.contains(MARK) || text.contains("\\u")))
     }
 
     fn current(self, map: &str) -> u32 {

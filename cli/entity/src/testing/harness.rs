@@ -7,7 +7,6 @@ mod store;
 
 use super::Random;
 use crate::call::Call;
-use crate::guard::Guard;
 use crate::json::{self, Json};
 use crate::lazy_map::versions::Versions;
 use crate::reader::Reader;
@@ -131,7 +130,8 @@ impl<E: Entity> Harness<E> {
     /// Returns the handler's error. After [`Error::retry`](crate::Error::retry), the next `call`
     /// reuses the call id.
     pub fn call(&mut self, call: E::Call) -> Result<Value> {
-        let call = Call::encode_checked::<E>(&call, Guard::Test)?;
+        let call = Call::encode::<E>(&call)?;
+        call.check::<E>()?;
         let is_public = !E::INTERNAL.contains(&call.handler.as_str());
         self.server.call(&call, &self.caller, is_public)
     }

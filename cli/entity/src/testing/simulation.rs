@@ -6,7 +6,6 @@ use super::session::Sessions;
 use super::{Random, Workload, World, generator};
 use crate::call::Call;
 use crate::effect::plain;
-use crate::guard::{self, Guard};
 use crate::json::Json;
 use crate::task::{self, Registry};
 use crate::worker::link::Link;
@@ -96,7 +95,7 @@ fn handlers<E: Entity>() -> BTreeSet<String> {
     let names = variants.map(|&name| {
         let call = panics::catch(|| {
             let call = generator::variant::<E::Call>(name, &mut random).ok()?;
-            Call::encode::<E>(&call, Guard::Test).ok()
+            Call::encode::<E>(&call).ok()
         });
         let call = call.ok().flatten();
         let name = call.as_ref().map_or(name, |call| &call.handler);
@@ -295,8 +294,7 @@ impl Simulation {
     }
 
     fn check_world(&mut self, json: Json, registry: &Registry) -> String {
-        let mut warnings = guard::warnings();
-        warnings.extend(self.warning.map(str::to_owned));
+        let mut warnings = Vec::from_iter(self.warning.map(str::to_owned));
         for entity_type in self.types.keys() {
             for state in json.field("entities").field(entity_type).children() {
                 warnings.extend(self.renames.warnings(entity_type, state));

@@ -3,7 +3,6 @@
 use super::{Random, generator};
 use crate::Entity;
 use crate::call::{Call, public_handlers};
-use crate::guard::Guard;
 use crate::json::Json;
 use serde::Serialize;
 use std::time::Duration;
@@ -45,7 +44,7 @@ pub(super) enum Step {
 impl Step {
     #[track_caller]
     pub(super) fn call<E: Entity>(key: &str, call: &E::Call, caller: &str) -> Self {
-        let call = Call::encode::<E>(call, Guard::Test).expect("invalid call");
+        let call = Call::encode::<E>(call).expect("invalid call");
         assert!(
             !call.is_internal::<E>(),
             "{}.{} is internal, so clients can't call it",
@@ -121,7 +120,7 @@ impl Workload {
             panic!("can't generate the arguments of {}.{handler} ({error}): make its calls in `App::workload`", E::NAME)
         });
         // The chosen name may be an alias of an internal handler.
-        if !Call::encode::<E>(&call, Guard::Test).is_ok_and(|call| call.is_internal::<E>()) {
+        if !Call::encode::<E>(&call).is_ok_and(|call| call.is_internal::<E>()) {
             self.call::<E>(random.name(), call);
         }
     }

@@ -18,4 +18,5 @@ mod sessions;
 mod simulation;
 mod states;
 mod tasks;
+mod unknown;
 mod values;

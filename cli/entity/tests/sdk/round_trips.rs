@@ -3,6 +3,7 @@
 //! A [`Tree`] nests serde's features at random. The oracles are its `==`, which the SDK can't use,
 //! and serde_json: what that reads back must not be refused.
 
+use crate::fixture::assert_contains;
 use chatroom_entity::testing::Harness;
 use chatroom_entity::{Context, Entity, LazyMap, Reply, Result, Value, json, reply};
 use proptest::collection::{btree_map, hash_set, vec};
@@ -103,8 +104,7 @@ fn flattened(trees: BoxedStrategy<Tree>) -> impl Strategy<Value = Flattened> {
     })
 }
 
-/// An argument is input, which a type may escape or complete with defaults.
-fn trees(is_input: bool) -> BoxedStrategy<Tree> {
+fn trees() -> BoxedStrategy<Tree> {
     let untagged = |value| Tree::Untagged(Box::new(value));
     let internal = |value| Tree::Internal(Box::new(value));
     let leaves = prop_oneof![
@@ -113,7 +113,7 @@ fn trees(is_input: bool) -> BoxedStrategy<Tree> {
         proptest::num::f32::ANY.prop_map(Tree::Single),
         option::of(proptest::num::f64::ANY).prop_map(Tree::Double),
         vec(any::<char>(), 0..4).prop_map(|text| Tree::Text(text.into_iter().collect())),
-        (if is_input { "[QA]" } else { "[Q&A]" }).prop_map(Tree::Escaped),
+        "[Q&A]".prop_map(Tree::Escaped),
         hash_set(any::<u8>(), 0..4).prop_map(Tree::Set),
         Just(untagged(Untagged::Metres(Metres(1)))),
         Just(untagged(Untagged::Feet(Feet(1)))),
@@ -127,7 +127,7 @@ fn trees(is_input: bool) -> BoxedStrategy<Tree> {
             btree_map(any::<i8>(), child(), 0..3).prop_map(Tree::Numbered),
             flattened(child()).prop_map(|value| Tree::Flattened(value.into())),
             (option::of(child()), any::<bool>()).prop_map(move |(only_child, has_limit)| {
-                let limit = (has_limit || is_input).then_some(1);
+                let limit = has_limit.then_some(1);
                 Tree::Sparse(Sparse { only_child, limit }.into())
             }),
             child().prop_map(move |child| internal(Internal::Struct { child })),
@@ -192,7 +192,7 @@ fn change<T: Default + Serialize + DeserializeOwned + 'static>(
     })
 }
 
-fn for_all<S: Strategy>(values: S, check: impl Fn(S::Value)) {
+pub(crate) fn for_all<S: Strategy>(values: S, check: impl Fn(S::Value)) {
     let config = Config {
         cases: 500,
         failure_persistence: None,
@@ -229,7 +229,7 @@ fn check_trip(trees: BoxedStrategy<Tree>, trip: fn(Held) -> Result<Held>) {
 
 #[test]
 fn a_state_comes_back() {
-    check_trip(trees(false), |value| {
+    check_trip(trees(), |value| {
         // One change of this is not visible in JSON.
         let before = json!({"held": {"Untagged": 1}});
         let mut holder = Harness::<Holder<Held>>::new("a").with_stored(before);
@@ -240,7 +240,7 @@ fn a_state_comes_back() {
 
 #[test]
 fn an_item_comes_back() {
-    check_trip(trees(false), |value| {
+    check_trip(trees(), |value| {
         let mut holder = Harness::<Holder<Held>>::new("a");
         run(&mut holder, |holder, _| {
             holder.items.insert("a", value).and_then(reply)
@@ -251,7 +251,7 @@ fn an_item_comes_back() {
 
 #[test]
 fn an_argument_arrives() {
-    check_trip(trees(true), |value| {
+    check_trip(trees(), |value| {
         let mut holder = Harness::<Holder<Held>>::new("a");
         run(&mut holder, |_, ctx| {
             ctx.send::<Holder<Held>>("b", Call::Receive(value));
@@ -300,9 +300,9 @@ fn others_see_an_f32_as_it_was_typed() {
     });
 }
 
-/// No field of it is written as it is read, and yet it works.
+/// Reading may change each of its fields.
 #[derive(Default, Serialize, Deserialize)]
-struct Tolerated {
+struct Normalized {
     #[serde(deserialize_with = "lowercase")]
     scores: BTreeMap<String, u8>,
     #[serde(skip_deserializing)]
@@ -321,17 +321,22 @@ fn lowercase<'de, D: Deserializer<'de>>(from: D) -> Result<BTreeMap<String, u8>,
 }
 
 #[test]
-fn a_type_may_normalize_and_what_it_has_stored_stays_whole() -> Result<()> {
+fn what_reading_would_change_is_refused_unless_it_is_stored_already() -> Result<()> {
     let prices = |price: f64| json!([{"held": {"Single": price}, "unknown": 1}]);
-    let stored = json!({"title": "Q&A", "prices": prices(19.99_f32.into())});
-    let mut holder = Harness::<Holder<Tolerated>>::new("a").with_stored(stored);
+    let stored = json!({"title": "Q&A", "scores": {"Ann": 1}, "prices": prices(19.99_f32.into())});
+    let mut holder = Harness::<Holder<Normalized>>::new("a").with_stored(stored);
+    let refused = change(&mut holder, |fields| {
+        _ = fields.scores.insert("Bob".into(), 1)
+    });
+    assert_contains(
+        refused.unwrap_err(),
+        "scores.Bob: it is read as another value",
+    );
+    let refused = change(&mut holder, |fields| fields.cache = 1);
+    assert_contains(refused.unwrap_err(), "cache: it is read as another value");
     change(&mut holder, |fields| {
-        fields.scores.insert("Ann".into(), 1);
-        fields.cache = 1;
+        assert_eq!(fields.scores.remove("ann"), Some(1));
         fields.heap.extend(0..9);
-    })?;
-    change(&mut holder, |fields| {
-        assert_eq!(fields.scores.remove("ann"), Some(1))
     })?;
     let stored = holder.stored().unwrap();
     assert_eq!(stored["scores"], json!({}));
@@ -349,62 +354,39 @@ fn store<T: Serialize + DeserializeOwned + 'static>(value: T) -> Result<Value> {
 }
 
 #[test]
-fn a_conversion_that_settles_is_no_drift() -> Result<()> {
+fn a_conversion_may_round_only_in_the_last_bits() {
     #[derive(Serialize, Deserialize)]
-    struct Seconds(#[serde(deserialize_with = "truncate")] f64);
+    struct Price(#[serde(deserialize_with = "truncate")] f64);
 
     fn truncate<'de, D: Deserializer<'de>>(from: D) -> Result<f64, D::Error> {
         Ok((f64::deserialize(from)? * 100.0).trunc() / 100.0)
     }
 
-    for hundredths in 0..1_000 {
-        store(Seconds(f64::from(hundredths) / 100.0))?;
-    }
-    Ok(())
+    store(Price(0.1 + 0.2)).unwrap();
+    assert_contains(store(Price(0.29)).unwrap_err(), "held: it is read as");
 }
 
 #[test]
-fn reading_may_reset_a_tagged_enum() -> Result<()> {
-    #[derive(Default, Serialize)]
-    #[serde(tag = "type")]
-    enum Cache {
-        #[default]
-        Cold,
-        Warm {
-            hits: u8,
-        },
-    }
-
+fn leaving_a_field_alone_does_not_become_clearing_it() {
     #[derive(Serialize, Deserialize)]
-    struct Page {
-        #[serde(skip_deserializing)]
-        cache: Cache,
+    struct Patch(#[serde(deserialize_with = "present")] Option<Option<u8>>);
+
+    fn present<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Option<u8>>, D::Error> {
+        Option::deserialize(from).map(Some)
     }
 
-    let cache = Cache::Warm { hits: 1 };
-    store(Page { cache }).map(drop)
+    store(Patch(Some(None))).unwrap();
+    assert_contains(store(Patch(None)).unwrap_err(), "held: ");
 }
 
 #[test]
-fn reading_may_derive_a_field_that_was_left_out() -> Result<()> {
-    #[derive(Serialize, Deserialize)]
-    struct Post {
-        title: String,
-        #[serde(skip_serializing_if = "Option::is_none")]
-        slug: Option<String>,
-    }
-
-    #[derive(Serialize, Deserialize)]
-    struct Complete(#[serde(deserialize_with = "complete")] Post);
-
-    fn complete<'de, D: Deserializer<'de>>(from: D) -> Result<Post, D::Error> {
-        let mut post = Post::deserialize(from)?;
-        post.slug.get_or_insert_with(|| post.title.to_lowercase());
-        Ok(post)
-    }
-
-    let title = "News".into();
-    store(vec![Complete(Post { title, slug: None })]).map(drop)
+fn only_a_clients_arguments_may_be_changed_by_reading() {
+    let mut holder = Harness::<Holder<Held>>::new("a");
+    HANDLER.set(Some(Box::new(
+        Box::new(|_: &mut _, _: &mut Context<_>| reply(())) as Handler<Held>,
+    )));
+    let held = Tree::Escaped("&".into());
+    holder.call(Call::Receive(Held { held })).unwrap();
 }
 
 #[test]

@@ -1,12 +1,13 @@
 //! A later call, a receiver or a client sees the value that the handler saw, or the call fails.
 
-use crate::fixture::{SECOND, Worker, assert_contains};
+use crate::fixture::{Roll, SECOND, Worker, assert_contains, roll};
 use chatroom_entity::testing::Harness;
 use chatroom_entity::{Context, Entity, Map, Reply, Result, Value, json, reply};
 use indexmap::IndexMap;
 use serde::{Deserialize, Serialize};
 use std::cell::Cell;
 use std::collections::{HashMap, HashSet};
+use std::sync::Mutex;
 
 type Ranking = IndexMap<String, u32>;
 
@@ -63,7 +64,13 @@ impl<const COPY: u32> Race<COPY> {
                 "lap" => self.laps += 1,
                 "tick" => self.laps = tick(),
                 "reset" => *self = Self::default(),
+                "roll" => _ = ctx.call(Roll)?,
                 "delete" => ctx.delete(),
+                "delete under a lock" => {
+                    static LOCK: Mutex<()> = Mutex::new(());
+                    let _guard = LOCK.lock().unwrap();
+                    ctx.delete();
+                }
                 _ => panic!("no step {step}"),
             }
         }
@@ -96,7 +103,8 @@ fn tick() -> u32 {
 }
 
 fn act(action: &str) -> (Result<Value>, Option<Value>) {
-    let mut race = Harness::<Race>::new("a").with_stored(json!({"laps": 5}));
+    let race = Harness::<Race>::new("a").mock(roll);
+    let mut race = race.with_stored(json!({"laps": 5}));
     let action = action.to_owned();
     (race.call(Call::Do { action }), race.stored())
 }
@@ -138,7 +146,6 @@ pub(crate) struct Board {
 pub(crate) enum BoardCall {
     Echo { hashed: HashMap<u32, HashSet<u32>> },
     Ranked { result: Result<Ranking> },
-    Close,
 }
 
 impl Entity for Board {
@@ -151,10 +158,6 @@ impl Entity for Board {
         match call {
             BoardCall::Echo { hashed } => return reply(hashed),
             BoardCall::Ranked { result } => ctx.publish(result?),
-            BoardCall::Close => {
-                ctx.delete();
-                self.heats.push(ranking());
-            }
         }
         reply(&self.ranking)
     }
@@ -195,20 +198,8 @@ fn the_order_survives_upgrades_and_callbacks_and_hashed_collections_are_sorted()
 }
 
 #[test]
-fn under_a_server_a_discarded_change_is_logged_once() {
+fn what_would_be_lost_fails_the_call_in_a_test_and_under_a_server() {
     let mut worker = Worker::start("serve");
-    for _ in 0..2 {
-        assert_eq!(
-            worker.ask(&board_task("client|Close|{}")),
-            "done|1|return|ok|{}|delete"
-        );
-    }
-    let warning = r#"Board.Close, key "a": ctx.delete() discards the change of `heats`"#;
-    assert_eq!(worker.finish().matches(warning).count(), 1);
-}
-
-#[test]
-fn what_json_would_turn_into_null_fails_the_call() {
     for (action, reason) in [
         ("store", "best: expected a finite number, got inf"),
         ("reply", "the reply has no JSON form: 0: expected a finite"),
@@ -218,17 +209,20 @@ fn what_json_would_turn_into_null_fails_the_call() {
             "no winner",
             "winner: expected a `Some` whose content is not null",
         ),
+        ("send to a namesake", "Race<9> would reach"),
+        ("send to a wrong stub", "Race has no handler `Restart`"),
+        ("delete, timer", "expected no timer after"),
+        ("delete, lap", "Race.laps: expected no change after"),
+        ("delete, tick", "Race.laps: expected no change after"),
+        ("lap, delete, lap", "Race.laps: expected no change after"),
+        ("roll, lap, delete", "end with `*self = Self::default()`"),
     ] {
         assert_contains(act(action).0.unwrap_err(), reason);
+        let answer = worker.ask(&race_task(action));
+        assert_contains(&answer, "done|1|return|failed|");
+        assert_contains(&answer, reason);
     }
-}
-
-#[test]
-fn a_send_reaches_no_other_type_of_the_same_name() {
-    assert_contains(
-        act("send to a namesake").0.unwrap_err(),
-        "Race<9> would reach",
-    );
+    worker.finish();
 }
 
 #[test]
@@ -245,47 +239,23 @@ fn race_task(action: &str) -> String {
 }
 
 #[test]
-fn under_a_server_what_a_correct_program_may_do_is_logged_once() {
-    for (action, effect, warning) in [
-        ("reply", "return|ok|[null]", "0: expected a finite number"),
-        ("publish", "event|null", "the event has no JSON form"),
-        ("no winner, lap", r#""winner":null"#, "expected a `Some`"),
-        (
-            "send to a namesake",
-            "send|Race|other",
-            "Race<9> would reach",
-        ),
-        ("delete, timer", "|delete", "expected no timer"),
-    ] {
-        let mut worker = Worker::start("serve");
-        for _ in 0..2 {
-            let answer = worker.ask(&race_task(action));
-            assert_contains(&answer, "done|1|return|ok|");
-            assert_contains(&answer, effect);
-        }
-        assert_eq!(worker.finish().matches(warning).count(), 1, "{action}");
-    }
-}
-
-#[test]
-fn under_a_server_what_is_certainly_wrong_fails() {
-    let mut worker = Worker::start("serve");
-    for action in ["store", "no winner, store", "send", "send to a wrong stub"] {
-        assert_contains(worker.ask(&race_task(action)), "done|1|return|failed|");
-    }
-    worker.finish();
-}
-
-#[test]
 fn what_precedes_a_deletion_is_deleted() {
+    let mut worker = Worker::start("serve");
     for action in [
         "lap, timer, delete",
         "tick, delete",
         "store, delete",
         "delete, reset",
+        "lap, roll, delete",
+        "roll, lap, delete, reset",
+        "lap, delete under a lock",
+        "delete under a lock",
     ] {
         assert_eq!(act(action), (Ok(Value::Null), None), "{action}");
+        let answer = worker.ask(&race_task(action));
+        assert!(answer.ends_with("|delete"), "{action}: {answer}");
     }
+    worker.finish();
 }
 
 thread_local!(static CLOCK: Cell<u32> = const { Cell::new(0) });

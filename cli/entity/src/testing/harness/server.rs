@@ -318,6 +318,7 @@ impl Server {
         if let Some(problem) = self.mocks.undeclared_io.take() {
             panic!("{problem}");
         }
+        let effects = reader.check().and(effects);
         // The commit would otherwise copy the store.
         drop(reader);
         self.finished_calls += u64::from(!is_retry(&effects));
