@@ -226,7 +226,7 @@ impl Test {
             || workers.clean_up(),
         );
         progress.make_way(|| {});
-        if !matches!(verdict, Ok(Ok(Verdict::Passed(_)))) {
+        if matches!(verdict, Ok(Err(_))) {
             workers.confinement().explain_limits();
         }
         workers.confinement().keep_coverage()?;
@@ -244,6 +244,7 @@ impl Test {
                     format!("{found:columns$}")
                 };
                 print_line(hide(report))?;
+                workers.confinement().explain_limits();
                 if plan.is_none() {
                     let hint = hint::replay(self, old.as_ref(), &found, &self.save(&found)?);
                     print_line(format_args!("replay: {hint}"))?;
@@ -262,6 +263,7 @@ impl Test {
                     columns,
                 )))?;
                 if let Some(reason) = summary.failure(self.deny_warnings) {
+                    workers.confinement().explain_limits();
                     print_line(format_args!("failed: {reason}"))?;
                     return Ok(ExitCode::FAILURE);
                 }

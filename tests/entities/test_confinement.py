@@ -317,6 +317,16 @@ class Confinement(unittest.TestCase):
                 self.assertEqual(self.real.affected(), set())
         self.assertIn("expected an existing directory", self.chatroom("app.py", "--share", "app.py", status=2))
 
+    def test_simulate_is_confined_and_can_share_a_folder(self):
+        handler = "with contextlib.suppress(OSError): open('real/tree/leaf', 'w').write('kept'); os.remove('real/delete')"
+        self.prepare(handler, "import contextlib, os; testing.accept('write-refused')")
+        call = "from chatroom import testing; testing.simulate('app.py', seeds=1, share={!r})"
+        self.assertIn("expected a list", self.execute(["python3", "-c", call.format("real")], status=1))
+        for share, text in [([], "real"), (["real/tree"], "kept")]:
+            self.execute(["python3", "-c", call.format(share)])
+            self.assertEqual((self.real.folder / "tree/leaf").read_text(), text)
+        self.assertEqual(self.real.affected(), set())
+
     def test_a_shared_socket_is_reached_from_the_copy(self):
         reached = self.attempt("app.py", "--share", "real")
         self.assertEqual("unix" in reached, self.level([]) != READ_ONLY)

@@ -90,6 +90,12 @@ impl Rehearsal {
         self.with("--from").with(file.as_ref())
     }
 
+    /// Lets the application change the real files in a directory, as `--share` does. The test's
+    /// sandbox protects all others.
+    pub fn share(self, folder: impl AsRef<Path>) -> Self {
+        self.with("--share").with(folder.as_ref())
+    }
+
     /// Sets how much time a run from a backup simulates, as `--horizon` does.
     pub fn horizon(self, time: Duration) -> Self {
         self.with("--horizon")

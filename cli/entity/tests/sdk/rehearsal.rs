@@ -194,7 +194,10 @@ fn the_calls_and_errors_of_mocks_are_counted() {
 fn a_rehearsal_passes_its_options_on_and_shows_the_summary() {
     if env::var_os("REHEARSE").is_some() {
         let rehearsal = Rehearsal::new("new").old("old").rollback().backup("file");
-        return rehearsal.horizon(Duration::from_secs(9)).run(7);
+        return rehearsal
+            .share("out")
+            .horizon(Duration::from_secs(9))
+            .run(7);
     }
     let output = rerun("rehearsal::a_rehearsal_passes_its_options_on_and_shows_the_summary")
         .envs([("REHEARSE", "1"), ("CHATROOM_TEST_BINARY", "echo")])
@@ -202,6 +205,6 @@ fn a_rehearsal_passes_its_options_on_and_shows_the_summary() {
         .unwrap();
     assert_contains(
         String::from_utf8_lossy(&output.stdout),
-        "test new --old old --rollback --from file --horizon 9000ms --seeds 7\n",
+        "test new --old old --rollback --from file --share out --horizon 9000ms --seeds 7\n",
     );
 }

@@ -11,7 +11,7 @@ import sysconfig
 import tempfile
 import traceback
 import warnings
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from datetime import timedelta
 from pathlib import Path
 
@@ -42,6 +42,7 @@ def simulate(
     jobs: int | None = None,
     call_timeout: float | timedelta | str | None = None,
     limit: Mapping[str, int | str] | None = None,
+    share: Iterable[str | os.PathLike[str]] = (),
     deny_warnings: bool = False,
     capture: bool = True,
 ) -> str:
@@ -57,6 +58,9 @@ def simulate(
     `deny_warnings`, a warning is a `Violation`, unless the tests `accept` it. The report includes the application's
     output from the failing run, or from every seed with `capture=False`.
 
+    The application runs in a sandbox, and can change real files only in the directories that `share` lists. Where the
+    system has no sandbox, the `RuntimeError` explains how to allow tests without one.
+
     `simulate` adds the declarations of the calling file, and of the other modules that the test runner has imported,
     such as `conftest.py`. It skips declarations for another application, and those in a file with its own call to
     `simulate`. The handlers run in another process, which pytest's fixtures and patches do not reach. That process
@@ -69,6 +73,8 @@ def simulate(
         raise RuntimeError("simulate() under `chatroom test`: expected it in a test function, not at the top level")
     if isinstance(seeds, range) and seeds.step != 1:
         raise ValueError(f"seeds={seeds}: expected a range with the step 1")
+    if isinstance(share, (str, os.PathLike)):
+        raise TypeError(f"share={share!r}: expected a list of directories")
     name = os.fspath(application)
     command = [_program(), "test", os.path.join(".", name) if name.startswith("-") else name]
     file = Path(os.path.abspath(application))
@@ -89,6 +95,7 @@ def simulate(
     }
     command += [f"--{option}={value}" for option, value in options.items() if value is not None]
     command += [f"--limit={what}={size}" for what, size in (limit or {}).items()]
+    command += [f"--share={os.fspath(folder)}" for folder in share]
     if rollback:
         command.append("--rollback")
     if deny_warnings:
