@@ -251,7 +251,7 @@ class Confinement(unittest.TestCase):
             self.prepare("effects.attempt_all()", "import effects")
         else:
             self.prepare()
-        self.assertIn("attempted all", self.chatroom(application, *words, **options))
+        self.assertIn("attempted all", self.chatroom(application, *words, "--accept", "write-refused", **options))
         return self.real.affected()
 
     def test_each_attempt_has_its_effect_outside_a_test(self):
