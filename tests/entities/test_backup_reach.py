@@ -102,7 +102,7 @@ class Reach(unittest.TestCase):
         said = self.rehearse(with_workload(FRESH).replace("seen += 1", "seen += 2"), status=1)
         self.assertIn("violates reader", said)
 
-    def test_a_workload_that_involves_the_backup_gets_a_warning(self) -> None:
+    def test_a_workload_that_involves_the_backup_is_not_judged(self) -> None:
         for call in ['get(Member, "m1").debt()', "get(Book, str(uuid.uuid4())).enquire()"]:
             with self.subTest(call):
                 said = self.rehearse(with_workload(f"assert await client.{call} == 0"), status=1)
@@ -123,7 +123,7 @@ assert await book.look() == 2 * first""")
         new = old.replace("self.owed += 5", 'self.owed += {"basic": 5}[self.tier]')
         self.assertRegex(self.rehearse(new, old=old, seeds=1, status=1), r"(?s)violates no-exception.*KeyError.*b17")
 
-    def test_too_many_sends_get_a_warning_and_a_loop_does_not(self) -> None:
+    def test_too_many_sends_are_an_error_and_a_loop_is_not(self) -> None:
         code, send = with_workload(FRESH), "ctx.send(Member, self.holder).charge()"
         many = code.replace(send, f"for _ in range(101 * (ctx.key == 'b9')): {send}")
         self.assertIn("--accept survey-incomplete:sends", self.rehearse(many, seeds=1, status=1))

@@ -237,5 +237,5 @@ class Mocks(Project):
             "shop/payments.py": PAYMENTS,
             "shop/late.py": "from time import ctime\ndef tax(): return 'real'",
             "shop/test_orders.py": MOCKS,
-        }, status=0)
-        self.assertIn("warning: orders.EARLY is a real Gateway", said)
+        }, status=1)
+        self.assertIn("error: not judged: orders.EARLY is a real Gateway", said)

@@ -206,12 +206,12 @@ class Deploys(Case):
         self.command("test", "new/app.py", "--old", "old/app.py", "--replay", "overlap.plan", status=0)
 
     def test_a_deploy_may_fix_an_exception(self):
-        self.assertRegex(self.deploy([], old=CRASHES, status=0), "warning: not judged: the old code .* Book.give_back")
+        self.deploy([], "--accept=old-code-fails:Book.give_back", old=CRASHES, status=0)
         self.assertIn("violates no-exception", self.deploy(CRASHES, old=CRASHES, status=1))
 
     def test_a_deploy_may_fix_what_breaks_an_invariant(self):
-        report = self.deploy([], old=FINES_BOB, status=0)
-        self.assertIn("warning: not judged: the old code violates fines_add_up by itself", report)
+        report = self.deploy([], old=FINES_BOB, status=1)
+        self.assertIn("error: not judged: the old code violates fines_add_up by itself", report)
         self.assertIn("violates fines_add_up", self.deploy(FINES_BOB, old=FINES_BOB, status=1))
 
 

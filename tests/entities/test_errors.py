@@ -79,6 +79,11 @@ class Errors(Project):
             reports = [self.check(SAFE + RARE, f"--seeds={seed}..{seed + 1}", old=old, status=0) for seed in range(3)]
             self.assertIn("further seed", "".join(reports))
 
+    def test_each_seed_leads_to_a_deploy(self) -> None:
+        for seed in range(10):
+            said = self.check(SAFE.replace("coins", "money"), f"--seeds={seed}..{seed + 1}", old=SAFE, status=1)
+            self.assertEqual(offered(said), {"renamed-field:Safe.coins"})
+
     def test_further_seeds_find_the_bug_behind_a_gap_whatever_the_jobs(self) -> None:
         broken = SAFE + RARE.replace("+= 1", "-= 1")
         reports = {self.check(broken, "--seeds=1000..1002", f"--jobs={jobs}", status=1) for jobs in (1, 2)}
@@ -104,8 +109,8 @@ class Errors(Project):
                 self.check(f"{new}\ntesting.accept({loss!r})", "--seeds=3", "--deny-warnings", old=SAFE + ALARM, status=0)
 
     def test_advice_fails_only_if_warnings_are_denied(self) -> None:
-        source = SAFE.replace("coins: int = 0", "coins: int = 0\n    SEEN = 0") + "        Safe.SEEN += 1"
-        self.assertIn("warning: Safe.SEEN has changed", self.check(source, "--seeds=1", status=0))
+        source = SAFE + "        ctx.start(mail)()\n@chatroom.task\ndef mail(task):\n    if task.attempt == 1: raise OSError"
+        self.assertIn("warning: the task mail failed", self.check(source, "--seeds=1", status=0))
         self.check(source, "--seeds=1", "--deny-warnings", status=1)
 
     def test_simulate_follows_the_same_rule(self) -> None:

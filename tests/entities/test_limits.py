@@ -63,6 +63,8 @@ PUT = "self.rows[order] = ROW"
 SEND = 'ctx.send(Listing, "all").add(ctx.key)'
 HEARD = 'ctx.send(Listing, "all", then=self.listed).add(ctx.key)'
 LAST = "self.rows = [*self.rows, order + ROW][-40:]"
+# Each variant of the shop uses only some of its handlers.
+UNUSED_HANDLERS = "--accept=handler-never-succeeds"
 ADVICE = "Listing.rows gains an item for each Order, and about 2300 of them fill a real state: make it a Map"
 
 
@@ -78,7 +80,7 @@ class Limits(unittest.TestCase):
 
     def expect(self, status, code, *options):
         (self.folder / "app.py").write_text(code)
-        seeds = [] if "--replay" in options else ["--seeds", "2", "--jobs", "1"]
+        seeds = [] if "--replay" in options else ["--seeds", "2", "--jobs", "1", UNUSED_HANDLERS]
         done = subprocess.run([program(), "test", "app.py", *seeds, *options], cwd=self.folder, text=True, check=False,
                               env={**ENVIRONMENT, "COLUMNS": "1000"}, capture_output=True, timeout=3 * TIMEOUT)
         self.assertEqual(done.returncode, status, done.stdout + done.stderr)

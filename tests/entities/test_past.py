@@ -228,10 +228,11 @@ class Past(unittest.TestCase):
         return self.app.folder / re.search(r"--replay (\S+)", report)[1]
 
     def test_correct_code_raises_no_alarm_and_a_hub_is_bounded(self):
-        report = self.rehearse(OFFICE, "--old", "app.py", "--seeds", "11", status=0)
-        self.assertNotIn("stand for the shapes", report)
-        self.assertIn("not checked at rest, since they reach entities that are stuck, too large or too many", report)
-        self.assertNotIn("by itself", report)
+        gaps = "not-checked-at-rest", "handler-never-succeeds", "survey-incomplete:sends"
+        accepted = [f"--accept={gap}" for gap in gaps]
+        report = self.rehearse(OFFICE, "--old", "app.py", "--seeds", "1", *accepted, status=0)
+        self.assertIn("further seeds", report, "one seed does not have all shapes")
+        self.assertIn("not-checked-at-rest:Account", report)
 
     def test_pending_work_goes_on_as_on_the_servers(self):
         for kind, key, field, expected in [

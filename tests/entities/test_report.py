@@ -166,7 +166,8 @@ class Backup(Command):
         tests.write_text("from chatroom import testing\nfrom post import Box\n"
                          "testing.workload(lambda client: client.get(Box, 'ann').add(1))\n")
         command = "chatroom test post.py --from post.backup --seeds 1 --horizon 2d"
-        said = self.shell(command)
+        gaps = "handler-never-succeeds", "not-checked-at-rest", "entities-left-out", "shapes-left-out"
+        said = self.shell(" --accept ".join([command, *gaps]))
         self.assertRegex(said, r"surveyed the backup's 1\d\d entities with [1-9]\d* pieces of pending work\n"
                                r"  sampled [1-9]\d* entities with .*, and ran them 2d ahead")
         tests.write_text(tests.read_text() + "testing.invariant(Box)(lambda box: box.coins != 83)")

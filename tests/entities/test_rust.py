@@ -172,7 +172,8 @@ class Deploys(unittest.TestCase):
         self.assertIn("violates money is conserved", self.rehearse("cents", 1))
 
     def test_an_upgrade_mends_it_and_an_invariant_on_a_mock_is_set_aside(self):
-        self.assertIn('"each deposit has a receipt" is set aside', self.rehearse("upgraded-cents", 0))
+        self.assertIn('"each deposit has a receipt" is set aside', self.rehearse("upgraded-cents", 1))
+        self.rehearse("upgraded-cents", 0, "--accept=invariant-set-aside")
 
     def test_the_old_version_cannot_come_back_after_an_upgrade(self):
         self.assertIn("it has version 2", self.rehearse("upgraded-cents", 1, "--rollback"))

@@ -74,6 +74,8 @@ class Sessions(unittest.TestCase):
 
     def simulate(self, *options, status):
         environment = dict(ENVIRONMENT, COLUMNS="1000", PYTHONPATH=os.fspath(ROOT / "cli/python"))
+        # Few of the workloads redeem a voucher.
+        options += ("--accept=handler-never-succeeds",)
         done = subprocess.run([program(), "test", "shop.py", *options], cwd=self.folder, env=environment, text=True,
                               stdout=subprocess.PIPE, stderr=subprocess.STDOUT, timeout=5 * TIMEOUT, check=False)
         self.assertEqual(done.returncode, status, done.stdout)
@@ -136,7 +138,7 @@ class Sessions(unittest.TestCase):
         """)
         self.simulate("--seeds=3", status=0)
 
-    def test_an_endless_session_is_stopped_with_a_warning(self):
+    def test_an_endless_session_is_stopped_with_an_error(self):
         self.write("""
             @testing.workload
             async def endless(client):
@@ -146,7 +148,7 @@ class Sessions(unittest.TestCase):
                 finally:
                     await client.generate()
         """)
-        output = self.simulate("--seeds=2", status=0)
+        output = self.simulate("--seeds=2", status=1)
         self.assertIn("endless was stopped after 100 steps", output)
         self.assertNotIn("Exception", output)
 
@@ -180,7 +182,7 @@ class Sessions(unittest.TestCase):
         """
         self.write(tests, file="old/shop.py")
         self.write(tests, ("token_hex(8)", "token_hex(9)"), ("== 16", "== 18"))
-        self.assertNotIn("violates", self.simulate("--old=old/shop.py", "--rollback", "--seeds=5", status=0))
+        self.simulate("--old=old/shop.py", "--rollback", "--seeds=5", "--accept=workload-across-versions", status=0)
         # Once only the new code runs, its own sessions count.
         self.write(tests, ("token_hex(8)", "token_hex(9)"))
         self.assertIn("violates customer", self.simulate("--old=old/shop.py", "--seeds=5", status=1))

@@ -194,7 +194,8 @@ class UnchangedItems(unittest.TestCase):
             code = code.replace(f"# {name}", line)
         (self.app.folder / "new.py").write_text(code)
         return subprocess.Popen(
-            [program(), "test", "new.py", "--from=app.backup", "--seeds=1", "--jobs=1", "--no-capture"],
+            [program(), "test", "new.py", "--from=app.backup", "--seeds=1", "--jobs=1", "--no-capture",
+             "--accept=handler-never-succeeds"],
             cwd=self.app.folder, text=True, env={**ENVIRONMENT, "COLUMNS": "1000"}, stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT)
 

@@ -105,6 +105,8 @@ class Survey(unittest.TestCase):
             options = ("--old", "old.py", *options)
         if "--jobs" not in options:
             options = ("--jobs", "1", *options)
+        # What the survey finds needs no further seeds.
+        options += ("--accept=handler-never-succeeds", "--accept=shapes-left-out")
         done = subprocess.run(
             [program(), "test", "new.py", "--from", backup, "--seeds", seeds, *options], cwd=self.folder, text=True,
             env={**ENVIRONMENT, "COLUMNS": "1000"}, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
@@ -112,10 +114,10 @@ class Survey(unittest.TestCase):
         self.assertEqual(done.returncode, status, done.stdout)
         return without_progress(done.stdout)
 
-    def test_what_is_no_fault_of_the_deploy_gets_a_warning(self):
+    def test_what_is_no_fault_of_the_deploy_is_an_error(self):
         new = SHOP.replace("archive(", "shelve(").replace("note", "remark") + NO_DEBTS
         new = new.replace("@chatroom.entity\nclass Setup", "class Setup")
-        report = self.rehearse(new, old=SHOP + NO_DEBTS, status=0)
+        report = self.rehearse(new, old=SHOP + NO_DEBTS, status=1)
         for warning in [
             'left out Order("jammed"), already stuck in the backup: the gate is shut',
             'left out Account("a77") and 1 more, where the old code violates no_debts too',
@@ -123,7 +125,7 @@ class Survey(unittest.TestCase):
             'the code has no type Setup, so it can\'t reach Setup("setup")',
             "a stored Account has data in note, which the code does not know, and lacks remark",
             'the state of Account("a3") is above half of the limit of 256 KiB, with 136 KiB',
-            "entities that stand for the shapes of the backup's data: use --seeds",
+            "shapes-left-out",
         ]:
             self.assertIn(warning, report)
         self.assertEqual(report.count("was renamed"), 1)
@@ -137,16 +139,16 @@ class Survey(unittest.TestCase):
         dies = NO_DEBTS.replace("assert account.points >= 0", "account.points >= 0 or os._exit(3)")
         self.assertRegex(self.rehearse(f"import os\n{SHOP}{dies}", status=1), r"(?s)violates no-crash.*a77")
 
-    def test_a_survey_that_ends_early_gets_a_warning(self):
+    def test_a_survey_that_ends_early_is_an_error(self):
         dies = "account.mail in ('user1@shop.org', 'user2@shop.org') and os._exit(3)"
         code = f"import os\n{SHOP}" + NO_DEBTS.replace("assert account.points >= 0", dies)
-        report = self.rehearse(code, old=code, status=0)
-        self.assertRegex(report, r"not judged: only \d+ of the backup's 643 .*\n.*survey-incomplete:states")
+        report = self.rehearse(code, old=code, status=1)
+        self.assertRegex(report, r"not judged: only \d+ of the backup's 643 .*\n.*\n.*survey-incomplete:states")
 
-    def test_a_failure_that_no_run_confirms_gets_a_warning(self):
+    def test_a_failure_that_no_run_confirms_is_an_error(self):
         rarely = SHOP.replace("self.parts = 0", "assert self.parts != 23 or next(LUCK), 'bad luck'")
-        report = self.rehearse(rarely + "import itertools\nLUCK = itertools.count()\n", status=0)
-        self.assertRegex(report, r"not judged: .*o22.*bad luck.*\n.*failure-not-confirmed:Order.settle")
+        report = self.rehearse(rarely + "import itertools\nLUCK = itertools.count()\n", status=1)
+        self.assertRegex(report, r"not judged: .*o22.*bad luck.*\n.*\n.*failure-not-confirmed:Order.settle")
 
     def test_every_pending_call_is_tried(self):
         report = self.rehearse(SHOP.replace("self.parts = 0", "self.parts //= self.parts - 23"), status=1)

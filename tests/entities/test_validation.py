@@ -166,7 +166,7 @@ class Validation(unittest.TestCase):
             self.assertEqual(account.get().model_fields_set, set())
             self.assertEqual(list(client.find(module["Account"], digest="x")), ["a"])
         self.assertEqual(app.chatroom("entity", "call", "Account", "a", "get").stdout, '{"city":null}\n')
-        done = app.chatroom("test", "app.py", "--seeds", "2", "--jobs", "1")
+        done = app.chatroom("test", "app.py", "--seeds", "2", "--accept", "handler-never-succeeds:Account.get")
         self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
 
     def test_a_rehearsal_and_servers_switch_to_validating_only_input_and_back(self) -> None:

@@ -174,7 +174,8 @@ class Python(Rehearsals):
         for options in (BOTH, FROM, ()):
             with self.subTest(options):
                 self.assertRegex(self.rehearse(CHECKS_STATUS, *options, status=0), "warning: the task .*status 500")
-        self.assertRegex(self.rehearse(UNKNOWN_TEMPLATE, status=0), "warning: the task .*KeyError")
+        said = self.rehearse(UNKNOWN_TEMPLATE, "--accept=task-never-succeeds:mail", status=0)
+        self.assertRegex(said, "warning: the task .*KeyError")
 
     def test_without_old_code_a_pending_task_that_never_passes_is_an_error(self):
         for edits, reason in [({'"dunning":': '"reminder":'}, "KeyError"), (OVERSLEEPS, "no result within")]:

@@ -54,6 +54,7 @@ async def reader(client):
     await client.sleep(3600)
     assert await lamp.shines(), "it went dark"
 """
+UNUSED = "--accept=handler-never-succeeds"
 CARD = """\
 import chatroom, pydantic
 from chatroom import testing
@@ -135,7 +136,7 @@ class Warnings(unittest.TestCase):
                 await client.get(Lamp, "a").light()
         """
         code = LAMP + textwrap.dedent(tests)
-        said = self.run_test(code + "IS_FIXED = True", old=code + "IS_FIXED = False", status=1)
+        said = self.run_test(code + "IS_FIXED = True", UNUSED, old=code + "IS_FIXED = False", status=1)
         self.assertRegex(said, "early failed .*only the old code.*IS_FIXED.*\n.*\n.*old-code-fails:early")
 
     def test_a_workload_whose_callback_fails(self) -> None:
@@ -145,7 +146,7 @@ class Warnings(unittest.TestCase):
                 asyncio.get_running_loop().call_soon(lambda: 1 / 0)
                 await client.get(Lamp, "a").light()
         """
-        self.expect(["workload-callback-fails:caller"], LAMP + textwrap.dedent(workload), seeds=1)
+        self.expect(["workload-callback-fails:caller"], LAMP + textwrap.dedent(workload), UNUSED, seeds=1)
 
     def test_a_deploy_that_repairs_the_old_code(self) -> None:
         for before, after, subject in [("self.uses += 1", "1 / 0", "Lamp.light"), ("return 1", "raise OSError", "bill")]:
@@ -178,7 +179,7 @@ class Warnings(unittest.TestCase):
         worn = LAMP.replace("return self.is_on", "assert self.uses < 999; return self.is_on")
         # The runs without a deploy would find that the new code fails by itself.
         worn += '\ntesting.workload(lambda client: client.get(Lamp, "a").shines())'
-        said = self.run_test(worn, "--from=app.backup", old=worn, seeds=1, status=1)
+        said = self.run_test(worn, "--from=app.backup", UNUSED, "--accept=task-never-succeeds", old=worn, seeds=1, status=1)
         self.assertRegex(said, "not judged: a call of shines fails .* old code too.*\n.*\n.*old-code-fails:Lamp.shines")
 
     def test_an_entity_that_is_too_large_to_check_after_each_call(self) -> None:

@@ -142,7 +142,8 @@ impl Counterexample {
         story.output.clone_from(&outcome.history.output);
         let mut plan = outcome.history.past.standalone(plan);
         let is_workers = violation.property == worker::INVARIANT;
-        purpose::set(&mut plan, is_workers.then_some(property));
+        let is_at_rest = outcome.history.past.has_rested;
+        purpose::set(&mut plan, is_workers.then_some(property), is_at_rest);
         Some(Self {
             plan,
             property: property.into(),
@@ -345,7 +346,7 @@ impl ApplicationTest {
         self.debug_next_run();
         let found = self.judge(plan)?;
         if found.is_none() {
-            self.warn_of_lost_invariant(plan);
+            self.check_purpose(plan);
         }
         Ok(found)
     }

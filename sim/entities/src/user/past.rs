@@ -92,7 +92,7 @@ impl ApplicationTest {
             return Ok(None);
         }
         plan.notes.insert(SURVEYED.into(), suspect.property.clone());
-        super::purpose::set(&mut plan, Some(&suspect.property));
+        super::purpose::set(&mut plan, Some(&suspect.property), false);
         let mut story = Story::default();
         add_extent(&mut story, &plan);
         Ok(Some(Finding {

@@ -36,6 +36,8 @@ pub struct Summary {
     pub(super) has_rested: Option<bool>,
     /// How many runs the old version has had, if there is one.
     old_runs: Option<usize>,
+    /// Whether the new version has had a run after one of the old version, in the same seed.
+    has_taken_over: bool,
     /// How the runs of each handler and task of the new version have ended.
     endings: BTreeMap<String, BTreeSet<Ending>>,
     /// The handlers and tasks of the manifest, which lacks the internal ones.
@@ -148,6 +150,7 @@ impl Summary {
             self.totals.errors += usize::from(ending > Some(Ending::Success));
             self.refusals += usize::from(ending == Some(Ending::Refusal));
         }
+        let earlier_old_runs = self.old_runs.unwrap_or_default();
         for (position, (_, entry)) in history.timeline.iter().enumerate() {
             let (task, ending, is_repeat) = match entry {
                 Entry::Run { delivery, run } => {
@@ -179,6 +182,7 @@ impl Summary {
             if history.version_of(position) == Some(Code::Old) {
                 *self.old_runs.get_or_insert(0) += 1;
             } else {
+                self.has_taken_over |= self.old_runs > Some(earlier_old_runs);
                 self.endings.entry(name(task)).or_default().insert(ending);
             }
         }
@@ -198,6 +202,7 @@ impl Summary {
         self.totals.repeats += other.totals.repeats;
         self.refusals += other.refusals;
         self.has_seeds |= other.has_seeds;
+        self.has_taken_over |= other.has_taken_over;
         self.further_seeds += other.further_seeds;
         self.has_dropped_timers |= other.has_dropped_timers;
         self.has_rested = self.has_rested.max(other.has_rested);

@@ -13,6 +13,8 @@ enum Class {
     DataLost,
     NotJudged,
     Advice,
+    /// Never occurs, but tests may still accept it, and then get the note to remove that.
+    Retired,
 }
 
 /// Declares the names by class, in the order of a report. A name has a remedy unless each of its
@@ -57,8 +59,6 @@ names! {
             => "keep the map until a handler has moved or cleared its items",
         UnreadableItem = "unreadable-item"
             => "raise the map's version in `ITEM_VERSIONS`, and write an `upgrade_item`",
-        DiscardedChange = "discarded-change"
-            => "do not change the state in a call that deletes the entity",
         RollbackBreaksTask = "rollback-breaks-task"
             => "first deploy a version that can run the task, and then one that starts it",
     }
@@ -67,7 +67,7 @@ names! {
         MockBypassed = "mock-bypassed",
         SameCode = "same-code",
         NewCodeNotRun = "new-code-not-run"
-            => "add a workload that calls the new code",
+            => "add a workload that makes several calls",
         OldCodeFails = "old-code-fails"
             => "give the old code the files and mocks that it needs, unless the deploy fixes this failure",
         OldCodeNotCalled = "old-code-not-called"
@@ -120,6 +120,9 @@ names! {
         InvalidArgument = "invalid-argument",
         MockSignature = "mock-signature",
         Other = "other",
+    }
+    Retired {
+        DiscardedChange = "discarded-change",
     }
 }
 
@@ -216,7 +219,7 @@ impl Warning {
     }
 
     pub(super) fn is_error(&self) -> bool {
-        self.name().class() != Class::Advice
+        matches!(self.name().class(), Class::DataLost | Class::NotJudged)
     }
 
     /// Returns what it says, without its name.
@@ -224,7 +227,7 @@ impl Warning {
         let label = match self.name().class() {
             Class::DataLost => "data lost: ",
             Class::NotJudged => "not judged: ",
-            Class::Advice => "",
+            Class::Advice | Class::Retired => "",
         };
         format!("{label}{}", self.text)
     }
@@ -262,6 +265,10 @@ impl Warnings {
         for ((_, place), warning) in other.0 {
             self.add_example(place, warning);
         }
+    }
+
+    pub(super) fn remove(&mut self, name: Name) {
+        self.0.retain(|_, warning| warning.name() != name);
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &Warning> {

@@ -1,4 +1,5 @@
-//! What the seeds of a test have not reached: invariants, handlers, tasks and shapes of stored data.
+//! What the seeds of a test have not reached: invariants, handlers, tasks, a deploy, and shapes of
+//! stored data.
 //!
 //! Each such *gap* is an error. It may be due to bad luck, so further seeds run until it is closed.
 //! A test of any few seeds thus has a gap only if the first [`SEEDS`] seeds have it too.
@@ -50,12 +51,12 @@ impl Summary {
             );
             gaps.push(Warning::new(Name::InvariantNotEvaluated, "at_rest", text));
         }
-        if self.old_runs.is_some() && self.runs().1 == 0 {
-            let text = "no handler or task of the new code ran";
+        // With a backup, the new code has data to take over in any run.
+        if self.old_runs.is_some() && self.backup.is_none() && !self.has_taken_over {
+            let text = "in no seed did the new code run after the old code";
             gaps.push(Warning::new(Name::NewCodeNotRun, "", text));
-        } else {
-            gaps.extend(self.handlers().filter_map(|name| self.unjudged(name)));
         }
+        gaps.extend(self.handlers().filter_map(|name| self.unjudged(name)));
         if let Some((backup, _)) = &self.backup {
             let text = backup.shortfall(&self.sampled);
             gaps.extend(text.map(|text| Warning::new(Name::ShapesLeftOut, "", text)));
