@@ -296,8 +296,8 @@ class Report(Command):
             "  mocks that were never called: app.mail",
             "  mocks that never failed: app.pay (declare fails=TimeoutError, or fails=False)",
             "  1 invariant evaluated (2 times)",
-            "  accepted: handler-never-succeeds:Thing.deny, handler-never-succeeds:Thing.idle, "
-            "task-never-succeeds:rest, task-never-succeeds:work",
+            ("  accepted: handler-never-succeeds:Thing.deny, handler-never-succeeds:Thing.idle, "
+             "task-never-succeeds:rest, task-never-succeeds:work"),
         ])
 
     def test_a_mock_that_may_fail_and_a_replay_get_no_advice_that_does_not_apply(self):

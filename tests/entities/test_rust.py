@@ -152,7 +152,7 @@ class Studio(unittest.TestCase):
             find("ann")
 
     def test_the_simulator_finds_no_violation(self):
-        result = run(program(), "test", rust_example("studio"), "--seeds", "8")
+        result = run(program(), "test", rust_example("studio"), "--seeds", "8", "--accept=handler-never-succeeds:Film.hang")
         self.assertEqual(result.returncode, 0, result.stdout + result.stderr)
 
 

@@ -238,6 +238,11 @@ class Python(Rehearsals):
         said = self.rehearse({**at_once, "number": "code"}, *OLD, old=at_once, status=1, seeds="12")
         self.assertRegex(said, "error: data lost: the result for Account.charged has data in (number|code)")
 
+    def test_a_timer_beyond_the_horizon_is_reached_without_the_backup(self):
+        later = {"    def subscribe": "    def wait(self, ctx): ctx.after(90 * 86400).wake()\n"
+                                      "    @chatroom.internal\n    def wake(self, ctx): ...\n    def subscribe"}
+        self.assertIn("further seeds", self.rehearse(later, *FROM, "--horizon", "1d", status=0, seeds="1"))
+
     def test_a_run_in_the_survey_counts(self):
         said = self.rehearse({"def subscribe": "def look(self, ctx): ...\n    @chatroom.internal\n    def subscribe"},
                              *FROM, "--horizon", "1s", "--accept=handler-never-succeeds", status=0, seeds="1")

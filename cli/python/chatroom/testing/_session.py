@@ -40,13 +40,13 @@ class Session:
     Several sessions run concurrently, alongside the other workloads, and `asyncio.gather` makes calls race. An uncaught
     refusal or other error from a call ends the session. Any other exception, such as a failed `assert`, is a violation
     named after the workload, even in an asyncio task that the session starts and never awaits. A session that nothing
-    can wake gets a warning.
+    can wake is an error.
 
     A saved failure contains only each session's name and seed, so a replay runs your workload again, with the results
-    of the current code. A session is stopped after 100 calls and sleeps, with a warning, or earlier while a failing run
+    of the current code. A session is stopped after 100 calls and sleeps, with an error, or earlier while a failing run
     is being shrunk. Under `--old`, a session runs the workload of the version that is deployed when the session starts.
-    Before the deploy, and once the other version has run a handler, the session's exceptions are reported only as
-    warnings.
+    Before the deploy, and once the other version has run a handler, the session's exceptions are errors that you
+    can `accept`, and no violations.
 
     With `--from`, a session's calls are not redirected to the backup's keys, although the survey (the initial pass over
     the backup) tries those calls on the backup's entities. Once a session has touched an entity from the

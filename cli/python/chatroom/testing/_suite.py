@@ -127,15 +127,15 @@ def mock(target: str, *, fails: Failure | tuple[Failure, ...] | Literal[False] |
     - A constant, such as a number or a string, is replaced under that name only.
 
     Mocks take effect after the application has been imported. If the application creates an object during import, mock
-    that object rather than its class. You get a warning about such a global, and about any global that still refers to
-    the real class or object, such as a subclass, a table or `charge = client.charge`.
+    that object rather than its class. The test reports an error for such a global, and for any global that still refers
+    to the real class or object, such as a subclass, a table or `charge = client.charge`.
 
     **With `--old`**, the versions share the new tests' mocks, as they would share external services. Exceptions, enums
     and records that pass through a mock are converted to the receiving version's classes. Old code uses a mock from its
     own tests only if the new tests have none for that function, or if the function's parameters or annotations have
     changed. If a parameter was only appended, and the new mock has a default for it, old code still uses the new mock.
     A mock that only one version uses misses some requests, so if an `at_rest` invariant reads that mock and fails, the
-    failure is only a warning.
+    invariant is set aside, which is an error that you can `accept`.
     """
     if not isinstance(target, str) or "." not in target:
         raise TypeError(f'@mock of {_name(target)}: expected a dotted name, as in @mock("bank.post")')
