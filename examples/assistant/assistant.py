@@ -34,7 +34,7 @@ async def model(history: list[Message]) -> AsyncIterator[str]:
         yield word + " "
 
 
-@chatroom.task(attempts=3, timeout=120, concurrency=20, validate="input")
+@chatroom.task(attempts=3, timeout=120, concurrency=20)
 async def answer(task: chatroom.Task, history: list[Message]) -> str:
     # A further attempt begins the answer again, so readers drop the tokens that they have.
     task.emit({"answer": "begins"})
@@ -53,7 +53,7 @@ async def research(task: chatroom.Task, seconds: int) -> str:
     return f"{seconds} seconds of research"
 
 
-@chatroom.entity(validate="input")
+@chatroom.entity
 class Chat:
     messages: chatroom.Map[Message] = chatroom.Map()
     is_working: bool = False

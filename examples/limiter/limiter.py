@@ -18,7 +18,7 @@ class Decision:
     retry_after: float = 0.0
 
 
-@chatroom.entity(io=False, validate="input")
+@chatroom.entity(io=False)
 class Limiter:
     tokens: float = BURST
     updated: float = 0.0

@@ -51,7 +51,7 @@ class Card(BaseModel):
     def model_post_init(self, context):
         self.left = self.value
 
-@chatroom.entity(validate="input")
+@chatroom.entity
 class Purse:
     cards: list[Card] = []
     spare: chatroom.Map[Card] = chatroom.Map()

@@ -17,7 +17,7 @@ from datetime import date
 
 import chatroom
 from chatroom import testing
-from pydantic import BaseModel, Field, PrivateAttr
+from pydantic import BaseModel, Field
 
 @dataclass
 class Dose:
@@ -40,7 +40,7 @@ class Letter:
 @chatroom.task
 def post(task, letter: Letter) -> None: ...
 
-@chatroom.entity(validate="always")
+@chatroom.entity
 class Patient:
     visits: list[Visit] = []
     scans: chatroom.Map[Scan] = chatroom.Map()
@@ -58,7 +58,6 @@ class Desk:
     def ring(self, ctx) -> None:
         self.rings += 1
 """
-MODES = ("always", "input")
 ONLY_RINGS = 'testing.workload(lambda client: client.get(Desk, "front").ring())'
 
 
@@ -73,9 +72,9 @@ class Rehearsal(unittest.TestCase):
         app.chatroom("backup", "app.backup").check_returncode()
         app.stop()
 
-    def run_test(self, *options: str, mode: str = "always", more: str = "", **added: str) -> tuple[int, str]:
+    def run_test(self, *options: str, more: str = "", **added: str) -> tuple[int, str]:
         """Tests the clinic with lines added to its classes, and `more` at its end."""
-        code = CLINIC.replace('"always"', repr(mode)) + more
+        code = CLINIC + more
         for name, lines in added.items():
             code = code.replace(f"# {name}", lines.replace("\n", "\n    "))
         (self.app.folder / "new.py").write_text(code)
@@ -99,10 +98,9 @@ class Rehearsal(unittest.TestCase):
             "Letter": "key: uuid.UUID = field(default_factory=uuid.uuid4)",
         }
         fields = ["Patient.since", "Patient.Visit.room", "Patient.Dose.given", "Patient.Scan.id", "post.Letter.key"]
-        for mode in MODES:
-            for option in ("--from=app.backup", "--old=app.py"):
-                with self.subTest(mode=mode, option=option):
-                    self.assertEqual(self.warnings(option, mode=mode, **added), {f"generated-default:{name}" for name in fields})
+        for option in ("--from=app.backup", "--old=app.py"):
+            with self.subTest(option):
+                self.assertEqual(self.warnings(option, **added), {f"generated-default:{name}" for name in fields})
 
     def test_a_default_that_all_readers_agree_on_gets_no_warning(self) -> None:
         added = {
@@ -111,21 +109,19 @@ class Rehearsal(unittest.TestCase):
             "Dose": "limit: float = 2.5",
             "Letter": "copies: int = 1",
         }
-        for mode in MODES:
-            with self.subTest(mode):
-                self.assertEqual(self.warnings("--from=app.backup", "--old=app.py", mode=mode, **added), set())
+        self.assertEqual(self.warnings("--from=app.backup", "--old=app.py", **added), set())
 
     def test_a_field_that_each_read_computes_is_no_generated_default(self) -> None:
         computed = "year: int = 0\ndef __post_init__(self): self.year = date.today().year"
         self.assertNotIn("generated-default", str(self.warnings("--from=app.backup", Dose=computed, Letter=computed)))
 
     def test_a_state_that_cannot_be_stored_again_fails_without_any_call(self) -> None:
-        private = "_seen: object = PrivateAttr()\ndef model_post_init(self, _): self._seen = object()"
+        added = "seen: object = None\ndef model_post_init(self, _): self.seen = date(2030, 1, 1)"
         for cls in ("Visit", "Scan"):
             with self.subTest(cls):
-                status, said = self.run_test("--from=app.backup", mode="input", more=ONLY_RINGS, **{cls: private})
+                status, said = self.run_test("--from=app.backup", more=ONLY_RINGS, **{cls: added})
                 self.assertEqual(status, 1, said)
-                self.assertRegex(said, r"violates servable: the state of Patient\('ann'\) .*_seen")
+                self.assertRegex(said, r"violates servable: the state of Patient\('ann'\) .*seen")
 
     def test_code_that_no_workload_reaches_is_not_judged_unless_pending_work_does(self) -> None:
         uncalled = {"handler-never-succeeds:Patient.admit"}

@@ -6,7 +6,6 @@ import importlib.util
 import runpy
 import unittest
 
-from tests.support import until
 from tests.support.entities import HTTP_PORT, TIMEOUT, App
 
 import chatroom
@@ -102,31 +101,19 @@ def whole(world):
         assert (account.user.digest, account.user.model_fields_set) == ("x", {"digest"})
 """
 
-CARDS = """
-import chatroom, pydantic
+LESSONS = """
+from datetime import datetime, timedelta
+from typing import Optional
+from zoneinfo import ZoneInfo
+import chatroom
 
-class Card(pydantic.BaseModel):
-    value: int
-    remaining: int = 0
+@chatroom.entity(index=["at"])
+class Lesson:
+    at: Optional[datetime] = None
 
-    def model_post_init(self, context):
-        self.remaining = self.value
-
-@chatroom.entity(validate="MODE", index=["owner"])
-class Wallet:
-    owner: str = ""
-    card: Card = Card(value=0)
-
-    def buy(self, ctx, value: int) -> None:
-        self.owner, self.card = "ann", Card(value=value)
-
-    def spend(self, ctx, amount: int) -> int:
-        self.card.remaining -= amount
-        return self.card.remaining
-
-    @chatroom.query
-    def mode(self, ctx) -> str:
-        return "MODE"
+    def postpone(self, ctx) -> datetime:
+        self.at = (self.at or datetime(2030, 3, 18, 9, tzinfo=ZoneInfo("Europe/Berlin"))) + timedelta(weeks=1)
+        return self.at
 """
 
 
@@ -169,20 +156,12 @@ class Validation(unittest.TestCase):
         done = app.chatroom("test", "app.py", "--seeds", "2", "--accept", "handler-never-succeeds:Account.get")
         self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
 
-    def test_a_rehearsal_and_servers_switch_to_validating_only_input_and_back(self) -> None:
-        app = App(self, CARDS.replace("MODE", "always"), http=True)
+    def test_a_date_with_a_zone_is_found_by_its_instant(self) -> None:
+        app = App(self, LESSONS)
         with chatroom.Entities(app.addresses, timeout=TIMEOUT) as client:
-            wallet = client.get("Wallet", "a")
-            wallet.buy(value=100)
-            for mode, remaining in (("input", [30, -40]), ("always", [-110, 30])):
-                app.file.with_name("old.py").write_text(app.file.read_text())
-                app.file.write_text(CARDS.replace("MODE", mode))
-                done = app.chatroom("test", "app.py", "--old", "old.py", "--seeds", "2", "--jobs", "1")
-                change = "no longer updates" if mode == "input" else "validation replaced the value of"
-                self.assertIn(f"{change} Card.remaining", done.stdout + done.stderr)
-                until(lambda mode=mode: wallet.mode() == mode, "the deploy", TIMEOUT)
-                self.assertEqual([wallet.spend(amount=70) for _ in range(2)], remaining)
-                self.assertEqual(list(client.find("Wallet", owner="ann")), ["a"])
+            for at in ("2030-03-25T09:00:00+01:00", "2030-04-01T09:00:00+02:00"):
+                self.assertEqual(client.get("Lesson", "a").postpone(), at)
+                self.assertEqual(list(client.find("Lesson", at=at)), ["a"])
 
     def test_a_workload_passes_values_and_a_generated_call_is_input(self) -> None:
         done = App(self, SHOP, start=False).chatroom("test", "app.py", "--seeds", "2", "--jobs", "1")

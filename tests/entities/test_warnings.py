@@ -6,7 +6,6 @@ import subprocess
 import tempfile
 import textwrap
 import unittest
-from importlib.util import find_spec
 from pathlib import Path
 
 from tests.support import ENVIRONMENT, ROOT, program
@@ -55,26 +54,6 @@ async def reader(client):
     assert await lamp.shines(), "it went dark"
 """
 UNUSED = "--accept=handler-never-succeeds"
-CARD = """\
-import chatroom, pydantic
-from chatroom import testing
-
-class Cart(pydantic.BaseModel):
-    count: int = 0
-    total: int = 0
-
-    @pydantic.model_validator(mode="after")
-    def add_up(self):
-        self.total = 3 * self.count
-        return self
-
-@chatroom.entity
-class Shopper:
-    cart: Cart = Cart()
-
-    def add(self, ctx) -> None:
-        self.cart.count += 1
-"""
 INDEX = """\
 import os, chatroom
 
@@ -202,31 +181,6 @@ class Warnings(unittest.TestCase):
         app.chatroom("backup", self.folder / "app.backup").check_returncode()
         app.stop()
         self.expect(["large-entity:Shelf", "handler-never-succeeds:Shelf.fill"], shelf, "--from=app.backup", seeds=1)
-
-    @unittest.skipUnless(find_spec("pydantic"), "pydantic is not installed")
-    def test_a_switch_to_validating_only_input(self) -> None:
-        new = CARD.replace("@chatroom.entity", '@chatroom.entity(validate="input")')
-        self.expect(["value-replaced:Cart.total"], CARD, seeds=1)
-        self.expect(["validation-dropped:Cart.total"], new, old=CARD)
-
-    @unittest.skipUnless(find_spec("pydantic"), "pydantic is not installed")
-    def test_advice_on_values_is_shown_and_fails_nothing(self) -> None:
-        shop = textwrap.dedent("""
-            from collections.abc import Iterable
-            import chatroom.testing, pydantic
-            class Order(pydantic.BaseModel):
-                lines: Iterable[int]
-                @pydantic.model_validator(mode="after")
-                def check(self): return self
-            @chatroom.entity
-            class Till:
-                def total(self, ctx, order: Order) -> int:
-                    return sum(order.lines) + sum(order.lines)
-            chatroom.testing.workload(lambda client: client.get(Till, "a").total(Order(lines=[1])))
-        """)
-        said = self.run_test(shop, seeds=1, status=0)
-        self.assertIn("note: the entity type Till validates Order again", said)
-        self.assertRegex(said, r"note: .*\.py:\d+: an Iterable field skips")
 
     def test_an_acceptance_is_for_one_subject_and_a_useless_one_is_reported(self) -> None:
         new = LAMP.replace("uses", "hours")

@@ -15,7 +15,7 @@ import sys
 import threading
 
 from ._entities import background_tasks, hook, protocol
-from ._entities.application import format_exception, format_failure, load, notes
+from ._entities.application import format_exception, format_failure, load
 from ._entities.host import Code
 from ._entities.manifest import manifest
 from ._entities.pool import Pool
@@ -96,7 +96,6 @@ def main() -> None:
         greeting = f"{protocol.MANIFEST}\t{declared}\n{protocol.hello(code.types)}"
     except Exception as error:  # noqa: BLE001 (the application's file may raise anything)
         sys.exit(format_failure(error, sys.argv[0]))
-    sys.stderr.writelines(f"note: {note}\n" for note in notes(code))
     if mode == "test":
         simulated.serve(supervisor, code, greeting, file)
         return

@@ -113,7 +113,7 @@ class Effects(unittest.TestCase):
 
         cart = chatroom.Harness(Cart).get(Cart, "a")
         self.assertEqual(cart.assign("price"), 7)
-        with self.assertRaisesRegex(ValueError, r"Cart.items\[0\].prize: expected a field that Item declares"):
+        with self.assertRaisesRegex(ValueError, r"Cart.items\[0\].prize: expected what the class derives"):
             cart.assign("prize")
 
     def test_only_named_timers_replace_each_other(self):

@@ -2,7 +2,6 @@
 
 import json
 import os
-import re
 import shutil
 import socket
 import subprocess
@@ -65,42 +64,6 @@ class Loading(unittest.TestCase):
     def failure(self):
         self.assertEqual(self.process.wait(TIMEOUT), 1)
         return (self.folder / "log").read_text()
-
-    def test_whatever_holds_a_validator_without_choosing_a_mode_gets_a_note(self):
-        self.write({"main.py": """
-            import chatroom, dataclasses
-
-            @dataclasses.dataclass
-            class Plain:
-                size: int
-
-            @dataclasses.dataclass
-            class Card:
-                def __post_init__(self): ...
-
-            @chatroom.entity
-            class Wallet:
-                cards: chatroom.Map[list[Card]] = chatroom.Map()
-
-            @chatroom.entity(validate="always")
-            class Purse:
-                cards: list[Card] = []
-
-            @chatroom.entity
-            class Box:
-                parts: list[Plain] = []
-
-            @chatroom.entity
-            class Till:
-                def refund(self, ctx, card: Card): ...
-
-            @chatroom.task
-            def pay(task, card: Card): ...
-            """})
-        self.start("main.py")
-        self.assertIn("manifest", self.ask())
-        notes = re.findall("note: the (.*) validates Card", (self.folder / "log").read_text())
-        self.assertEqual(notes, ["entity type Wallet", "entity type Till", "task pay"])
 
     def test_a_neighbour_that_imports_the_application_by_its_full_name_gets_the_same_classes(self):
         main = "from shop import parts\nclass Coin: ...\ndef price(): return parts.coin() is Coin" + TILL

@@ -12,7 +12,7 @@ import unittest
 from typing import Annotated, Any, ClassVar, Literal, NewType, Optional, Union
 
 import chatroom
-from chatroom._entities.codec import codec_for
+from chatroom._entities.codec import Builder, Role, codec_for
 from chatroom._entities.definition import type_of
 
 
@@ -150,19 +150,17 @@ class Values(unittest.TestCase):
             (set, "[[]]", "hashable"),
         ]:
             with self.subTest(text), self.assertRaisesRegex(ValueError, re.escape(message)):
-                codec_for(hint).decode(json.loads(text), None)
+                Builder(Role.INPUT).codec(hint).decode(json.loads(text), None)
 
     def test_a_value_that_would_not_be_read_back_is_not_written(self):
-        spoiled = Positive(1)
-        spoiled.number = 0
         for hint, value in [
             (int, 0.5),
             (float, float("nan")),
             (Colour, "red"),
             (list[int], (1,)),
             (Point, Twin()),
-            (Union[Point, Twin], Twin()),
-            (Positive, spoiled),
+            (Union[Point, Twin, list[Any]], Twin()),
+            (float, 2**53 + 1),
             (Any, Point()),
             (Any, {1: 2}),
         ]:

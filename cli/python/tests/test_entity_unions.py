@@ -4,7 +4,6 @@
 # ruff: noqa: FA100
 
 import dataclasses
-import itertools
 import json
 import random
 import unittest
@@ -19,7 +18,6 @@ except ImportError:
     raise unittest.SkipTest("pydantic is not installed") from None
 
 SEEDS = 150
-MODES = ("always", "input")
 
 
 class Small(BaseModel):
@@ -61,12 +59,12 @@ def generate(chance):
     return nest_hint(Annotated[union, Field(discriminator="kind")] if is_tagged else union), data
 
 
-def application(hint, validate, seen):
-    @chatroom.task(validate=validate)
+def application(hint, seen):
+    @chatroom.task
     def work(task, value: hint) -> None:
         seen["task"] = value
 
-    @chatroom.entity(validate=validate)
+    @chatroom.entity
     class Taker:
         def take(self, ctx, way: str, value: hint) -> None:
             seen[way] = value
@@ -82,12 +80,12 @@ def application(hint, validate, seen):
 class Unions(unittest.TestCase):
     def test_input_gets_the_member_that_pydantic_chooses(self):
         accepted = 0
-        for seed, validate in itertools.product(range(SEEDS), MODES):
+        for seed in range(SEEDS):
             hint, make = generate(random.Random(seed))
             seen = {}
-            taker = chatroom.Harness(application(hint, validate, seen)).client.get("Taker", "a")
+            taker = chatroom.Harness(application(hint, seen)).client.get("Taker", "a")
             for data in [make() for _ in range(6)]:
-                with self.subTest(seed=seed, validate=validate, data=data):
+                with self.subTest(seed=seed, data=data):
                     try:
                         expected = pydantic.TypeAdapter(hint).validate_json(json.dumps(data))
                     except pydantic.ValidationError:
@@ -96,16 +94,16 @@ class Unions(unittest.TestCase):
                     taker.take(way="input", value=data)
                     self.assertEqual(repr(seen["input"]), repr(expected))
                     accepted += 1
-        self.assertGreater(accepted, SEEDS * 3)
+        self.assertGreater(accepted, SEEDS * 2)
 
     def test_a_passed_value_arrives_as_it_was_or_fails_its_sender(self):
         arrived = refused = 0
-        for seed, validate in itertools.product(range(SEEDS), MODES):
+        for seed in range(SEEDS):
             hint, make = generate(random.Random(seed))
             seen = {}
-            harness = chatroom.Harness(kind := application(hint, validate, seen))
+            harness = chatroom.Harness(kind := application(hint, seen))
             for data in [make() for _ in range(3)]:
-                with self.subTest(seed=seed, validate=validate, data=data):
+                with self.subTest(seed=seed, data=data):
                     try:
                         value = pydantic.TypeAdapter(hint).validate_json(json.dumps(data))
                     except pydantic.ValidationError:
@@ -143,7 +141,7 @@ class Unions(unittest.TestCase):
         ]:
             with self.subTest(hint):
                 seen = {}
-                chatroom.Harness(application(hint, "input", seen)).get("Taker", "a").take(way="input", value=data)
+                chatroom.Harness(application(hint, seen)).get("Taker", "a").take(way="input", value=data)
                 self.assertEqual(seen["input"], pydantic.TypeAdapter(hint).validate_json(json.dumps(data)))
 
     @unittest.skipUnless(hasattr(pydantic, "Discriminator"), "this needs pydantic 2.5")
@@ -152,11 +150,10 @@ class Unions(unittest.TestCase):
             return value.get("type") if isinstance(value, dict) else type(value).__name__
 
         members = tuple(Annotated[kind, pydantic.Tag(kind.__name__)] for kind in (Small, Large))
-        for validate in MODES:
-            seen = {}
-            kind = application(Annotated[Union[members], pydantic.Discriminator(tag)], validate, seen)
-            chatroom.Harness(kind).client.get(kind, "a").pass_on(Large(y=1))
-            self.assertEqual(seen["send"], Large(y=1))
+        seen = {}
+        kind = application(Annotated[Union[members], pydantic.Discriminator(tag)], seen)
+        chatroom.Harness(kind).client.get(kind, "a").pass_on(Large(y=1))
+        self.assertEqual(seen["send"], Large(y=1))
 
     def test_a_missing_tag_is_invalid_for_dataclasses_too(self):
         @dataclasses.dataclass

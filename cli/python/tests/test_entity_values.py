@@ -25,7 +25,7 @@ from unittest import mock
 
 import chatroom
 from chatroom._entities.background_tasks import Policy, TaskFunction
-from chatroom._entities.codec import INFERRED, Mode, Schemas, codec_for, loads_exactly
+from chatroom._entities.codec import INFERRED, Schemas, codec_for, loads_exactly
 from chatroom._entities.definition import type_of
 from chatroom._entities.manifest import manifest
 from chatroom.testing._values import generate
@@ -79,8 +79,7 @@ CASES = [
     (datetime, datetime(2031, 3, 4, 9, 0, 0, 5, EAST), "2031-03-04T09:00:00.000005+02:00"),
     (datetime, datetime(31, 3, 4, tzinfo=timezone.utc), "0031-03-04T00:00:00Z"),
     (datetime, datetime(2031, 3, 4, 9), "2031-03-04T09:00:00"),
-    (datetime, datetime(2031, 3, 4, 9, tzinfo=Zone()), "2031-03-04T09:00:00+01:00"),
-    (datetime, datetime(1800, 3, 4, 9, tzinfo=Zone()), "1800-03-04T08:06:32Z"),
+    (datetime, datetime(1800, 3, 4, 9, tzinfo=timezone(timedelta(minutes=53, seconds=28))), "1800-03-04T08:06:32Z"),
     (date, date(2031, 3, 4), "2031-03-04"),
     (time, time(9, 30), "09:30:00"),
     (time, time(9, 30, 0, 100, EAST), "09:30:00.000100+02:00"),
@@ -197,10 +196,11 @@ class Values(unittest.TestCase):
         for hint, value in [
             (date, datetime(2031, 3, 4, 9)),
             (time, time(9, tzinfo=Zone())),
+            (datetime, datetime(2031, 3, 4, 9, tzinfo=Zone())),
             (Decimal, 0.1),
             (Decimal, Decimal("Infinity")),
             (bytes, "AP8="),
-            (Union[str, date], date(2031, 3, 4)),
+            (Union[str, date, list[Any]], date(2031, 3, 4)),
             (Person, {"first": "Ann", "last": "A"}),
             (Person, {}),
             (Span, (date(2031, 3, 4), 1)),
@@ -389,7 +389,7 @@ class Description(unittest.TestCase):
 
         def charge(task): ...
 
-        tasks = {"charge": TaskFunction(charge, Policy(1, 2, 3, 4), Mode())}
+        tasks = {"charge": TaskFunction(charge, Policy(1, 2, 3, 4), ())}
         data = json.loads(manifest({"Order": type_of(Order), "Hook": type_of(Hook)}, tasks, True))
         options = {"attempts": 1, "timeout": 2, "backoff": 3, "concurrency": 4}
         order = data["types"]["Order"]

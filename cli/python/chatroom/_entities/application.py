@@ -8,15 +8,13 @@ import importlib.util
 import os
 import sys
 import traceback
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from types import ModuleType
-from typing import Any, cast
+from typing import cast
 
 from .._startup import restore_path
 from . import background_tasks
-from .codec import Modes
 from .definition import EntityType, is_entity, type_of
-from .host import Code
 from .logs import format_traceback
 from .loops import unbind_from_loop
 from .wire import Mismatch, describe
@@ -46,24 +44,6 @@ def load(path: str, exists: Callable[[str], bool] = os.path.exists) -> dict[str,
     if not types:
         raise TypeError(f"{path} has no entity type: expected a class with the decorator @chatroom.entity")
     return types
-
-
-def notes(code: Code) -> Iterator[str]:
-    """Yields a line for each entity type and task that should choose its mode. No test fails for one."""
-    holders = [(f"the entity type {name}", kind.mode, _stored_by(kind)) for name, kind in code.types.items()]
-    holders += [(f"the task {name}", task.mode, task.signature.stored()) for name, task in code.tasks.items()]
-    for holder, mode, parts in holders:
-        if not mode.is_chosen and (classes := [kind for part in parts for kind in part.builder.validated()]):
-            yield (
-                f"{holder} validates {classes[0].__name__} again at each read: "
-                'give it validate="input" to keep values as they are, or validate="always" to end this note'
-            )
-
-
-def _stored_by(kind: EntityType) -> list[Modes[Any]]:
-    """A call's arguments are stored too, until it runs."""
-    handlers = [] if kind.mode.is_chosen else [handler for handler in kind.handlers.values() if handler.has_checks]
-    return [*kind.stored(), *(handler.stored()[0] for handler in handlers)]
 
 
 def import_level(tree: ast.AST) -> int:

@@ -13,7 +13,7 @@ from functools import cached_property
 from typing import Any, Literal, NamedTuple, overload
 
 from . import protocol, run, wire
-from .codec import Mode
+from .codec import INFERRED, clear_fields
 from .definition import F, hints_of
 from .host import Host
 from .signature import Signature
@@ -38,7 +38,7 @@ def task(
     timeout: float | timedelta = 600,
     backoff: float | timedelta = 1,
     concurrency: int = 100,
-    validate: Literal["always", "input"] | None = None,
+    validate: Literal["input"] = "input",
     in_clear: Sequence[str] = (),
 ) -> Callable[[F], F]: ...
 def task(
@@ -49,7 +49,7 @@ def task(
     timeout: float | timedelta = 600,
     backoff: float | timedelta = 1,
     concurrency: int = 100,
-    validate: Literal["always", "input"] | None = None,
+    validate: Literal["input"] = "input",
     in_clear: Sequence[str] = (),
 ) -> Any:
     """Declares a background task, which handlers start with `Context.start`. Its first parameter is a `Task`.
@@ -85,7 +85,7 @@ def task(
             wire.milliseconds(backoff, f"{place}: backoff"),
             wire.count(concurrency, f"{place}: concurrency", 1, protocol.MAX_WINDOW),
         )
-        definition = TaskFunction(function, policy, Mode.of(place, validate, in_clear))
+        definition = TaskFunction(function, policy, clear_fields(place, validate, in_clear))
         # An annotation may name a class further down in its file. Then the first use checks it.
         with contextlib.suppress(NameError):
             definition.check()
@@ -145,8 +145,8 @@ class Policy(NamedTuple):
 class TaskFunction:
     """A function that has the decorator `task`."""
 
-    def __init__(self, function: Callable[..., Any], policy: Policy, mode: Mode) -> None:
-        self.function, self.name, self.policy, self.mode = function, function.__name__, policy, mode
+    def __init__(self, function: Callable[..., Any], policy: Policy, in_clear: Sequence[str]) -> None:
+        self.function, self.name, self.policy, self._in_clear = function, function.__name__, policy, in_clear
         self.number = count_defined()
         if not re.fullmatch(f"[A-Za-z0-9_]{{1,{_MAX_NAME}}}", self.name):
             raise TypeError(f"the task {self.name}: expected a name of up to {_MAX_NAME} ASCII letters, digits or _")
@@ -171,7 +171,7 @@ class TaskFunction:
         for first in parameters[:1]:
             is_task = hints.get(first.name) is Task or first.name.lstrip("_") in ("task", "")
             if is_task and first.kind <= first.POSITIONAL_OR_KEYWORD:
-                return Signature(self.name, parameters[1:], hints, parameters[:1], self.mode)
+                return Signature(self.name, parameters[1:], hints, parameters[:1], self._in_clear)
         raise TypeError(f"the task {self.name}: expected the parameters (task: chatroom.Task, ...)")
 
 
@@ -243,7 +243,7 @@ class Task:
 
         The event stays however the attempt ends. Raises `asyncio.CancelledError` once the attempt is cancelled.
         """
-        text = wire.dumps(self._host.code.tasks[self._task.handler].mode.output.encode(event, None), "event")
+        text = wire.dumps(INFERRED.encode(event, None), "event")
         with self._lock:
             if self.cancelled:
                 import asyncio

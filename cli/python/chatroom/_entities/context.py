@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from . import maps, protocol, schedule, wire
 from .background_tasks import Task, function_of
-from .codec import STRING, marks
+from .codec import INFERRED, STRING, marks, unchecked
 from .definition import E, EntityType, type_of
 from .events import EntityEvent
 from .proxy import Invocation, Sender
@@ -152,7 +152,7 @@ class Context:
             plain = protocol.Send(call.type, call.key, call.handler, arguments, *callback)
             self._add(plain if options == ("", "0", "") else protocol.Post(*options, *plain))
 
-        return Sender(entity, key, send, self._kind.mode)
+        return Sender(entity, key, send, is_client=False)
 
     def start(
         self,
@@ -308,7 +308,7 @@ class Context:
 
     def publish(self, event: object) -> None:
         """Appends an event, such as a dict or a dataclass, to this entity's stream."""
-        self._add(protocol.Event(wire.dumps(self._kind.mode.output.encode(event, None), "event")))
+        self._add(protocol.Event(wire.dumps(INFERRED.encode(event, None), "event")))
 
     def delete(self) -> None:
         """Removes the state, maps and timers when the handler ends, and fails the calls that still await a reply.
@@ -336,7 +336,7 @@ class Context:
         receives the value checks its type.
         """
         token = wire.name(token, "token")
-        data = self._kind.mode.output.encode(value, None)
+        data = INFERRED.encode(value, None)
         self._add(protocol.Reply(token, protocol.OK, marks.dumps(data, "reply")))
 
     def refuse(self, token: str, reason: str) -> None:
@@ -358,9 +358,9 @@ class Context:
 
     def _fields(self) -> dict[str, Any]:
         """Returns the data of each field as it is now, and the changes of each map."""
-        data = self._kind.fields.encode(self._instance, None)
+        data = unchecked(self._kind.fields.encode, self._instance, None)
         for name, items in self._maps.items():
-            data[name] = maps.changes(items)
+            data[name] = unchecked(maps.changes, items)
         return data
 
     def _name(self, name: str | None) -> str:
@@ -375,7 +375,7 @@ class Context:
             with self._scope.lock:
                 self._add(effect((call.handler, call.arguments)))
 
-        return Sender(self._kind.cls, self.key, set_timer, self._kind.mode)
+        return Sender(self._kind.cls, self.key, set_timer, is_client=False)
 
     def _callback(self, then: Callable[..., object] | None, context: Mapping[str, object] | None) -> tuple[str, str]:
         if then is None:

@@ -12,7 +12,7 @@ import dataclasses
 import dis
 import enum
 import functools
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
 from typing import Any
 
@@ -21,6 +21,7 @@ _PURE_MODULES = ("builtins", "collections", "copy", "dataclasses", "math", "stri
 _VALUES = ("datetime.timedelta", "datetime.timezone", "datetime.time", "decimal.Decimal", "uuid.UUID")
 _DATES = ("datetime.date", "datetime.datetime")
 _IMPURE_BUILTINS = (__import__, eval, exec, globals, hash, id, input, next, open)
+_SETTERS = frozenset(["setattr", "__setattr__", "__dict__", "vars"])
 _UNKNOWN = object()
 
 
@@ -38,23 +39,18 @@ def is_constant(factory: object) -> bool:
     return True
 
 
-def initial_attributes(kind: type) -> dict[str, object]:
-    """Returns the constants that a dataclass's `__post_init__` always assigns at its end, as in `self.note = None`."""
-    code = getattr(getattr(kind, "__post_init__", None), "__code__", None)
-    steps = list(dis.get_instructions(code)) if code else []
-    if not code or sum(step.opname.startswith("RETURN_") for step in steps) != 1:
-        return {}
-    # Before Python 3.12, and again from 3.14 on, it takes two instructions to return None.
-    following = steps.pop()
-    if following.opname == "RETURN_VALUE":
-        following = steps.pop()
-    found: dict[str, object] = {}
-    while len(steps) >= 3 and not following.is_jump_target:
-        *steps, following, owner, store = steps
-        is_literal = following.opname in ("LOAD_CONST", "LOAD_SMALL_INT") and not owner.is_jump_target
-        if not (is_literal and store.opname == "STORE_ATTR" and code.co_varnames[:1] == (owner.argval,)):
-            break
-        found.setdefault(store.argval, following.argval)
+def assigned_attributes(kind: type, hooks: Iterable[object]) -> set[str]:
+    """Returns the attributes that some functions may assign, also through the other methods of a class."""
+    found: set[str] = set()
+    pending = [code for hook in hooks if (code := getattr(hook, "__code__", None))]
+    for code in pending:
+        found.update(step.argval for step in dis.get_instructions(code) if step.opname == "STORE_ATTR")
+        if not _SETTERS.isdisjoint(code.co_names):
+            found.update(text for text in code.co_consts if isinstance(text, str) and text.isidentifier())
+        methods = (vars(base).get(name) for base in kind.__mro__ for name in code.co_names)
+        for inner in (*code.co_consts, *(getattr(method, "__code__", None) for method in methods)):
+            if isinstance(inner, CodeType) and inner not in pending:
+                pending.append(inner)
     return found
 
 

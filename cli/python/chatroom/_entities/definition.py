@@ -15,9 +15,12 @@ from functools import cached_property, partial
 from typing import Any, ClassVar, Literal, TypeVar, overload
 
 from . import maps, protocol, wire
-from .codec import ANY, NONE, Builder, Codec, Either, Fields, Mode, Modes, Unknown, default_of, infer, marks, trust
-from .codec.items import reading_stored
-from .codec.modes import loader_for
+from .codec import ANY, NONE, Builder, Codec, Fields, Stored, Unknown, Whole, clear_fields, default_of, infer, marks
+from .codec.constraints import unchecked
+from .codec.pairs import Paired
+from .codec.stored import loader_for
+from .codec.texts import split_suffix
+from .codec.unions import Union
 from .defaults import closure, is_constant
 from .hints import of_class, of_function, unalias
 from .maps import MayDefer
@@ -34,7 +37,7 @@ _TYPE_NAME = re.compile(r"[A-Za-z][A-Za-z0-9_]*")
 # The attributes that the decorators set on a class and on a function.
 _TYPE, _INTERNAL = "__chatroom_entity__", "__chatroom_internal__"
 _QUERY = "__chatroom_query__"
-_VERSION = "$version"
+_VERSION, _ZONES = "$version", "$zones"
 _ORDERED = "str, int, float, bool, an Enum, Literal, UUID, date, datetime or Decimal, which may be Optional"
 
 
@@ -47,7 +50,7 @@ def entity(
     upgrade: Upgrade | None = None,
     index: Sequence[str] = (),
     io: bool = True,
-    validate: Literal["always", "input"] | None = None,
+    validate: Literal["input"] = "input",
     in_clear: Sequence[str] = (),
 ) -> Callable[[type[E]], type[E]]: ...
 def entity(
@@ -58,7 +61,7 @@ def entity(
     upgrade: Upgrade | None = None,
     index: Sequence[str] = (),
     io: bool = True,
-    validate: Literal["always", "input"] | None = None,
+    validate: Literal["input"] = "input",
     in_clear: Sequence[str] = (),
 ) -> Any:
     """Makes a class an entity type, with one durable instance for each key.
@@ -72,16 +75,14 @@ def entity(
     - `index` names the fields by which clients can `find` keys.
     - `io=False` declares that the handlers and `upgrade` do no I/O. Servers then run a key's calls in batches and
       speculatively, before the log commits them, and may discard any run of a handler.
-    - `validate="input"` runs validators and `__post_init__` only on input, so stored values come back unchanged. This
-      setting is recommended wherever a class has a validator. With `"always"`, validators also run at each read. That
-      is the default, but then a worker logs a note for each type that holds such a class.
-    - `in_clear` lists fields, such as `"Entry.at"`, that have both a serializer and a validator, and that
-      `validate="input"` may store without running the serializer. Such a field is rejected unless it is listed, because
-      the serializer and validator may be meant to encrypt it.
+    - `validate="input"` says what always holds: validators and `__post_init__` check only input, and stored values come
+      back unchanged.
+    - `in_clear` lists fields, such as `"Entry.at"`, that are stored by their types although they have a serializer and
+      a validator. Otherwise, such a field is stored as its serializer writes it, because the two may encrypt it.
 
     **Fields.** A handler gets exactly the annotated type, so in a `dict` field a `defaultdict` or `Counter` becomes
     a plain `dict`, even as a default. Assigning to an undeclared attribute of the entity, or of a dataclass in it,
-    fails the call.
+    fails the call, and so does leaving a value that violates a constraint.
 
     **Defaults.** If a call leaves a new entity at its defaults, no state is stored. The exception is a default whose
     value may vary, such as `field(default_factory=secrets.token_hex)`, even in a nested dataclass. In that case, the
@@ -116,7 +117,7 @@ def entity(
     """
 
     def define(cls: type[E]) -> type[E]:
-        kind = EntityType(cls, version, upgrade, index, io=io, mode=Mode.of(repr(cls), validate, in_clear))
+        kind = EntityType(cls, version, upgrade, index, io=io, in_clear=clear_fields(repr(cls), validate, in_clear))
         # An annotation may name a class further down in its file. Then the first use checks it.
         with contextlib.suppress(NameError):
             kind.check()
@@ -170,20 +171,20 @@ def hints_of(annotated: Any, place: str, owner: type | None = None) -> dict[str,
 class Handler(Signature):
     """A method of an entity class that calls can reach."""
 
-    def __init__(self, owner: type, name: str, function: Callable[..., Any], mode: Mode) -> None:
+    def __init__(self, owner: type, name: str, function: Callable[..., Any], in_clear: Sequence[str]) -> None:
         self.name, self.function = name, function
         self.place = place = f"{owner.__name__}.{name}"
         hints = hints_of(function, place, owner)
         parameters = self._after_context(hints)
         try:
             # The codec of the value in a callback's `Result`. Other handlers have none.
-            self.result = _result_codec(parameters[0].name, hints, mode) if parameters else None
+            self.result = _result_codec(parameters[0].name, hints, in_clear) if parameters else None
         except TypeError as error:
             raise TypeError(f"{place}: {error}") from None
         self.result_hint = next(iter(typing.get_args(hints.get(parameters[0].name))), Any) if self.result else None
         everything = list(inspect.signature(function).parameters.values())
         leading = 2 if self.result is None else 3
-        super().__init__(place, everything[leading:], hints, everything[:leading], mode)
+        super().__init__(place, everything[leading:], hints, everything[:leading], in_clear)
         self.is_internal = self.result is not None or any(
             _is_hidden(vars(base).get(name), name) for base in owner.__mro__
         )
@@ -218,7 +219,7 @@ def _is_hidden(method: Any, name: str) -> bool:
     # An overridden method never had to be a valid handler.
     with contextlib.suppress(AttributeError, IndexError, NameError, TypeError):
         hints = {name: _plain(hint) for name, hint in hints_of(method, name).items()}
-        return _result_codec(list(inspect.signature(method).parameters)[2], hints, Mode()) is not None
+        return _result_codec(list(inspect.signature(method).parameters)[2], hints, ()) is not None
     return False
 
 
@@ -226,13 +227,19 @@ def _plain(hint: Any) -> Any:
     return typing.get_args(hint)[0] if typing.get_origin(hint) is typing.Annotated else hint
 
 
-def _result_codec(parameter: str, hints: dict[str, Any], mode: Mode) -> Codec | None:
+def _result_codec(parameter: str, hints: dict[str, Any], in_clear: Sequence[str]) -> Codec | None:
     hint = hints.get(parameter, Result if parameter == "result" else Any)
     if (typing.get_origin(hint) or hint) is not Result:
         return None
-    modes = Modes(mode, lambda builder: builder.codec((*typing.get_args(hint), Any)[0]))
+    stored = Stored(lambda builder: builder.field((*typing.get_args(hint), Any)[0], parameter), in_clear)
     # A callback that wants no value need not wait for new code when the handler begins to return one.
-    return ANY if modes.own is NONE else Either(modes)
+    return ANY if stored.parts is NONE else Whole(stored)
+
+
+def index_data(codec: Codec, value: object) -> Any:
+    """Returns a value as an index compares it."""
+    data = unchecked(codec.encode, value, None)
+    return split_suffix(data)[0] if codec.collation == "instant" else data
 
 
 def _members(cls: type) -> dict[str, Any]:
@@ -258,7 +265,14 @@ class EntityType:
     """The state and the handlers of an entity class."""
 
     def __init__(
-        self, cls: type[Any], version: int, upgrade: Upgrade | None, index: Sequence[str], *, io: bool, mode: Mode
+        self,
+        cls: type[Any],
+        version: int,
+        upgrade: Upgrade | None,
+        index: Sequence[str],
+        *,
+        io: bool,
+        in_clear: Sequence[str],
     ) -> None:
         if not isinstance(cls, type):
             raise TypeError(f"@chatroom.entity on {cls!r}: expected a class")
@@ -273,7 +287,7 @@ class EntityType:
             raise TypeError(f"{self.name}: index={index!r}: expected a list of at most {protocol.MAX_INDEXES} fields")
         if type(io) is not bool:
             raise TypeError(f"{self.name}: io={io!r}: expected True or False")
-        self._index, self.io, self.mode = index, io, mode
+        self._index, self.io, self._in_clear = index, io, in_clear
         self._members = _members(cls)
         module = sys.modules.get(cls.__module__)
         file = getattr(module, "__file__", None)
@@ -320,20 +334,18 @@ class EntityType:
 
     @cached_property
     def fields(self) -> Fields:
-        """The fields of the state, as this type writes them."""
-        return self._modes.own
+        """The fields of the state."""
+        return self._stored.parts
 
     @cached_property
-    def _modes(self) -> Modes[Fields]:
+    def _stored(self) -> Stored[Fields]:
         return self._storing(self._build_fields)
 
-    def _storing(self, build: Callable[[Builder], T]) -> Modes[T]:
-        modes = Modes(self.mode, build)
-        if modes.refusal:
-            raise TypeError(f"{self.name}: {modes.refusal}")
-        self.records = list(dict.fromkeys([*self.records, *modes.builder.dataclasses()]))
+    def _storing(self, build: Callable[[Builder], T]) -> Stored[T]:
+        stored = Stored(build, self._in_clear)
+        self.records = list(dict.fromkeys([*self.records, *stored.builder.known_dataclasses()]))
         self.shared = [attribute for cls in (self.cls, *self.records) for attribute in _data_attributes(cls)]
-        return modes
+        return stored
 
     def _build_fields(self, builder: Builder) -> Fields:
         fields, hints = Fields(), hints_of(self.cls, self.name)
@@ -341,8 +353,12 @@ class EntityType:
         for name, hint in hints.items():
             if (typing.get_origin(hint) or hint) in (ClassVar, maps.Map):
                 continue
-            fields.codecs[name] = builder.field(hint, f"{self.name}.{name}")
-            default = default_of(declared.get(name, dataclasses.MISSING))
+            given = declared.get(name, dataclasses.MISSING)
+            fields.codecs[name] = codec = builder.field(hint, f"{self.name}.{name}", given)
+            if name in self._index and isinstance(codec, Union):
+                # An index can't order a value that has a tag.
+                codec.labels.clear()
+            default = default_of(given)
             if default is None:
                 raise TypeError(f"{self.name}.{name}: expected a default, which is the value in a new entity")
             self.factories.setdefault(name, default)
@@ -357,7 +373,7 @@ class EntityType:
         """Returns a default as later calls will read it, such as a plain dict for a `defaultdict`."""
         codec = self.fields.codecs[name]
         # A `Harness` replaces a factory that reads the clock.
-        return codec.decode(codec.encode(self.factories[name](), None), None)
+        return codec.decode(unchecked(codec.encode, self.factories[name](), None), None)
 
     @cached_property
     def maps(self) -> dict[str, maps.Versioned]:
@@ -376,13 +392,9 @@ class EntityType:
             codecs[name] = maps.Versioned(self._storing(partial(Builder.field, hint=arguments[0], place=place)), default())
         return codecs
 
-    def stored(self) -> list[Modes[Any]]:
-        """Returns the codecs of the state, and of each map."""
-        return [self._modes, *(codec.modes for codec in self.maps.values())]
-
     @cached_property
     def _loads(self) -> Callable[[str, str], Any]:
-        return loader_for(self.stored())
+        return loader_for([self._stored, *(codec.stored for codec in self.maps.values())])
 
     @cached_property
     def _attributes(self) -> set[str]:
@@ -395,6 +407,9 @@ class EntityType:
         for name in self._index:
             if not isinstance(name, str) or name not in codecs:
                 raise TypeError(f"{self.name}: the index {name!r}: expected {' or '.join(codecs) or 'a field'}")
+            if codecs[name].collation is None and isinstance(codecs[name], Paired):
+                problem = "has a serializer and a validator, which may encrypt it, but an index needs its value"
+                raise TypeError(f"{self.name}.{name} {problem}: expected in_clear=['{self.name}.{name}']")
             if codecs[name].collation is None:
                 raise TypeError(f"{self.name}.{name} can't have an index: expected {_ORDERED}")
         return {name: codecs[name] for name in self._index}
@@ -403,7 +418,7 @@ class EntityType:
     def index_defaults(self) -> dict[str, Any]:
         """The data under which each index lists a state that lacks its field. All workers must agree on it."""
         return {
-            name: codec.encode(self.factories[name](), None) if is_constant(self.factories[name]) else None
+            name: index_data(codec, self.factories[name]()) if is_constant(self.factories[name]) else None
             for name, codec in self.indexes.items()
         }
 
@@ -419,7 +434,7 @@ class EntityType:
     def handlers(self) -> dict[str, Handler]:
         """The handlers by name, including internal ones and callbacks."""
         return {
-            name: Handler(self.cls, name, member, self.mode)
+            name: Handler(self.cls, name, member, self._in_clear)
             for name, member in self._members.items()
             if inspect.isfunction(member) and not name.startswith("_")
         }
@@ -441,18 +456,17 @@ class EntityType:
         With `has_items`, a test has added the items of the maps, each as it is stored.
         """
         instance = object.__new__(self.cls)
-        data, is_exact = {}, self.mode.is_exact
+        data, is_exact = {}, False
         if state:
             data = self._loads(state, self.name)
-            is_exact = self._modes.is_exact(data)
-            data = self.upgraded(data, is_exact=is_exact)
+            is_exact = marks.take_exact(data)
+            data = self.upgraded(data)
         items = {}
         for name, codec in self.maps.items():
             items[name] = maps.load(self.name, name, codec, data.pop(name, {}), is_exact and not has_items, may_defer)
         try:
             table = {} if unknown is None else unknown
-            decode = self._modes.reader(is_exact).decode
-            instance.__dict__ = trust.run(trust.STORED, reading_stored, decode, data, table, instance)
+            instance.__dict__ = self._stored.read(self.fields.decode, is_exact, data, table, instance)
         except Mismatch as error:
             raise error.within(self.name) from None
         if items:
@@ -472,29 +486,34 @@ class EntityType:
             name = min(vars(instance).keys() - self._attributes)
             raise Mismatch("expected a field that the class declares with a type annotation", f"{self.name}.{name}")
 
-    def dump(self, instance: object, unknown: Unknown = None) -> str:
-        """Checks the state of an instance, and returns its JSON, without the maps."""
+    def dump(self, instance: object, unknown: Unknown = None, earlier: str = "") -> str:
+        """Checks the state of an instance, and returns its JSON, without the maps. It replaces the state `earlier`."""
         self.check_attributes(instance)
         try:
-            data = self.fields.encode(instance, unknown)
+            data = self._stored.write(self.fields.encode, instance, unknown, lambda: self.load(earlier))
         except Mismatch as error:
-            advised = self._modes.advise(error, vars(instance), lambda fields: fields.encode(instance, None))
-            raise advised.within(self.name) from None
+            raise error.within(self.name) from None
+        for name in self._indexed_dates:
+            # An index takes no suffix. It does take a space, at which a worker of 0.1.6 stops instead of losing the zone.
+            text, suffix = split_suffix(data[name])
+            if suffix:
+                data[name], data.setdefault(_ZONES, {})[name] = text.replace("T", " "), suffix
         if self.version > 1:
             data[_VERSION] = self.version
-        return marks.dumps(self._modes.mark(data), f"the state of {self.name}")
+        return marks.dumps(data, f"the state of {self.name}")
 
-    def validate(self, instance: object) -> None:
-        """Writes a state and its items as the default mode would, which reports what it replaces or raises."""
-        self._modes.reader(False).encode(instance, None)
-        for name, codec in self.maps.items():
-            for value in vars(instance)[name].values():
-                codec.modes.reader(False).encode(value, None)
+    @cached_property
+    def _indexed_dates(self) -> list[str]:
+        return [name for name, codec in self.indexes.items() if codec.collation == "instant"]
 
-    def upgraded(self, data: Any, *, is_exact: bool = False) -> Any:
+    def upgraded(self, data: Any) -> Any:
         """Upgrades a stored state to this version."""
         if type(data) is not dict:
             raise wire.expected("an object", data, self.name)
+        zones = data.pop(_ZONES, None)
+        for name, suffix in zones.items() if type(zones) is dict else ():
+            if isinstance(data.get(name), str):
+                data[name] = f"{data[name].replace(' ', 'T')}{suffix}"
         version = data.pop(_VERSION, 1)
         if type(version) is not int or version > self.version:
             raise wire.expected(f"a version up to {self.version}", version, self.name)
@@ -503,4 +522,4 @@ class EntityType:
         upgraded = self._upgrade(data, version)
         if not isinstance(upgraded, dict):
             raise wire.expected("a dict from `upgrade`", upgraded, self.name)
-        return infer(upgraded, is_exact)
+        return infer(upgraded)

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 from .._errors import InvalidError
 from . import protocol, wire
 from .codec import INFERRED, Codec
-from .definition import EntityType, type_of
+from .definition import EntityType, index_data, type_of
 from .proxy import type_name
 from .wire import Mismatch
 
@@ -117,7 +117,7 @@ def _listed(values: object) -> Iterable[object]:
 def _dump(codec: Codec, comparison: str, value: object) -> str:
     if value is None and comparison != EQUAL:
         raise Mismatch("expected a bound, got None")
-    return wire.dumps(codec.encode(value, None), "", protocol.MAX_CONTEXT)
+    return wire.dumps(index_data(codec, value), "", protocol.MAX_CONTEXT)
 
 
 def _check_page(limit: int, after: str | None) -> None:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, overload
 from .._errors import ForbiddenError, UncertainError
 from . import protocol, wire
 from .background_tasks import function_of
-from .codec import ANY, INFERRED, infer, marks
+from .codec import INFERRED, infer, marks
 from .definition import E, EntityType, type_of
 from .finding import Found
 from .hook import Hook
@@ -308,21 +308,13 @@ class Harness:
     def set_state(self, entity: type[Any], key: str, state: dict[str, Any], *, version: int | None = None) -> None:
         """Stores a state's fields without checking them, as if the current code or another `version` had done so.
 
-        Map items are stored at the map's current version, or at version 1 if `version` is given. Under
-        `validate="input"`, a state given as plain JSON data is treated as stored before that option was set.
+        Map items are stored at the map's current version, or at version 1 if `version` is given.
         """
-        try:
-            data, is_exact = ANY.encode(state, None), False
-        except wire.Mismatch:
-            data, is_exact = infer(state, type_of(entity).mode.is_exact), type_of(entity).mode.is_exact
+        data = infer(state)
         data["$version"] = version or type_of(entity).version
         for name, codec in type_of(entity).maps.items():
             if version is None and isinstance(data.get(name), dict):
                 data[name] = {item: codec.with_version(value) for item, value in data[name].items()}
-        if is_exact:
-            tables = [data[name] for name in type_of(entity).maps if isinstance(data.get(name), dict)]
-            for whole in (data, *(item for table in tables for item in table.values())):
-                marks.make_exact(whole)
         with self._agenda.turn():
             stored = self._servers.entities[self._address(entity, key)]
             stored.state = marks.dumps(data, "state")

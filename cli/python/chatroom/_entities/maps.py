@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextvars
+import copy
 import functools
 import itertools
 import re
@@ -11,8 +12,7 @@ from collections.abc import Callable, ItemsView, Iterator, KeysView, Mapping, Mu
 from typing import Any, NoReturn, Protocol, TypeVar, overload
 
 from . import protocol, wire
-from .codec import ANY, Codec, Either, Modes, Unknown, infer, marks, trust
-from .codec.items import reading_stored
+from .codec import Builder, Codec, Stored, Unknown, Whole, infer, marks, unchecked
 from .key_order import END, NEXT, KeyOrder
 from .read_ahead import ReadAhead
 from .wire import Mismatch
@@ -30,6 +30,7 @@ _FIRST_PAGE = 32
 # What follows a control character in a bound can't matter, since no key has one.
 _CONTROL = re.compile("[\x00-\x1f]")
 _IMMUTABLE = frozenset([str, int, float, bool, type(None)])
+_UNTYPED = Whole(Stored(functools.partial(Builder.codec, hint=Any)))
 
 
 class Source(Protocol):
@@ -53,15 +54,16 @@ class Source(Protocol):
         """Leaves the call to code that can read the stored data."""
 
 
-class Versioned(Either):
+class Versioned(Whole):
     """The values of a map, each stored with its version."""
 
-    def __init__(self, modes: Modes[Codec], declared: object) -> None:
-        super().__init__(modes)
+    def __init__(self, stored: Stored[Codec], declared: object) -> None:
+        super().__init__(stored)
         # A field's default may also be `{}`.
         items = declared if isinstance(declared, Map) else Map()
         self._version = items._version
         self._upgrade = items._upgrade
+        self.is_upgraded = items._upgrade is not None
 
     def read(self, data: Any, unknown: Unknown, is_exact: bool) -> Any:
         if self._version == 1 and type(data) is not list:
@@ -73,7 +75,7 @@ class Versioned(Either):
             raise wire.expected(f"a version up to {self._version}", version)
         if version < self._version and self._upgrade is not None:
             try:
-                upgraded = infer(self._upgrade(data, version), is_exact)
+                upgraded = infer(self._upgrade(data, version))
             except Exception as error:
                 raise Mismatch(f"the `upgrade` from version {version} failed: {wire.describe(error)}") from error
             # Where the values are optional, a forgotten `return` would otherwise empty every item.
@@ -82,8 +84,8 @@ class Versioned(Either):
             data = upgraded
         return super().read(data, unknown, is_exact)
 
-    def encode(self, value: Any, unknown: Unknown) -> Any:
-        return self.with_version(super().encode(value, unknown))
+    def encode(self, value: Any, unknown: Unknown, earlier: Callable[[], Any] | None = None) -> Any:
+        return self.with_version(super().encode(value, unknown, earlier))
 
     def with_version(self, data: Any) -> Any:
         """Returns what is stored for a value's data. One that only looks as if it had a version gets one too."""
@@ -135,8 +137,7 @@ class Map(MutableMapping[str, V]):
         self._version = version
         self._upgrade = upgrade
         self._name, self._place = "", "Map"
-        self._codec: Codec = ANY
-        self._loads: Callable[[str, str], Any] = marks.loads
+        self._codec: Whole = _UNTYPED
         # Outside a call there is none, and nothing is stored.
         self._source: Source | None = None
         self._unknown: Unknown = {}
@@ -144,6 +145,8 @@ class Map(MutableMapping[str, V]):
         self._count: int | None = None
         self._stored: dict[str, str | None] = {}
         self._read_ahead: ReadAhead | None = None
+        # What reads each item that the state had under the map's name.
+        self._moved: dict[str, Callable[[], V]] = {}
         # The values that the call has read, and may change in place.
         self._read: dict[str, V] = {}
         self._assigned: dict[str, V] = {}
@@ -335,45 +338,56 @@ class Map(MutableMapping[str, V]):
         """Returns a stored value, and whether it is sure to remain what is stored."""
         assert self._source is not None
         try:
-            data = self._loads(self._stored[key] or "", "")
-            value: V = trust.run(trust.STORED, reading_stored, self._codec.decode, data, unknown)
+            data = self._codec.loads(self._stored[key] or "", "")
+            value: V = self._codec.decode(data, unknown)
         except Mismatch as error:
             self._source.give_up(error.within(f"{self._place}[{key!r}]"))
         return value, value is data and type(data) in _IMMUTABLE
 
     def _encode(self, key: str, value: V, unknown: Unknown) -> str:
         try:
-            return marks.dumps(self._codec.encode(value, unknown), "")
+            return marks.dumps(self._codec.encode(value, unknown, lambda: self._earlier(key)), "")
         except Mismatch as error:
             raise error.within(f"{self._place}[{key!r}]") from None
+
+    def _earlier(self, key: str) -> Any:
+        """Returns the value that an item had before the call, or raises `Mismatch`."""
+        if key in self._moved:
+            return self._moved[key]()
+        if self._source is None or not self._is_stored(key):
+            raise Mismatch("expected a stored item")
+        return self._decode(key, {})[0]
 
     def _is_changed(self, key: str, text: str) -> bool:
         if text == self._stored[key]:
             return False
-        # Other code may have spelled the same value differently.
+        # Other code may have spelled the same value differently, and so does a cipher.
         unknown: Unknown = {}
-        return text != self._encode(key, self._decode(key, unknown)[0], unknown)
+        stored = unchecked(self._encode, key, self._decode(key, unknown)[0], unknown)
+        return stored != (unchecked(self._encode, key, self[key], self._unknown) if self._codec.has_checks else text)
 
 
 def load(owner: str, name: str, codec: Versioned, data: object, is_exact: bool, may_defer: MayDefer | None) -> Map[Any]:
     """Returns a field's map, into which the items that a state has under its name are moved. It may be exact."""
     items: Map[Any] = Map()
     items._name, items._place, items._codec = name, f"{owner}.{name}", codec
-    items._loads = codec.modes.loads
     if not isinstance(data, (dict, Mapping)):
         raise wire.expected("an object", data, items._place)
 
-    def read(key: str, item: Any) -> Any:
+    def read(key: str, item: Any, is_exact: bool) -> Any:
         try:
-            return trust.run(trust.STORED, codec.read, item, items._unknown, codec.modes.is_exact(item) or is_exact)
+            # An `upgrade` may change its argument.
+            return codec.read(copy.deepcopy(item) if codec.is_upgraded else item, items._unknown, is_exact)
         except Mismatch as error:
             raise error.within(f"{items._place}[{key!r}]") from None
 
     for key, item in data.items():
-        if may_defer is not None and may_defer(codec, key, item):
-            items._assign(key, _Deferred(read, key, item))
+        is_deferred = may_defer is not None and may_defer(codec, key, item)
+        items._moved[key] = moved = _Deferred(read, key, item, marks.take_exact(item) or is_exact)
+        if is_deferred:
+            items._assign(key, moved)
         else:
-            items[key] = read(key, item)
+            items[key] = moved()
     return items
 
 

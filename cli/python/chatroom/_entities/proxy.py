@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
 from .._errors import InvalidError, UncertainError
 from . import wire
-from .codec import Mode, marks
+from .codec import INFERRED, marks
 from .definition import E, Handler, type_of
 
 R_co = TypeVar("R_co", covariant=True)
@@ -49,10 +49,9 @@ def type_name(target: type[Any] | str) -> str:
 
 class _Proxy(Generic[E]):
     def __init__(
-        self, target: type[E] | str, key: str, deliver: Callable[[Invocation], Any], sender: Mode | None = None
+        self, target: type[E] | str, key: str, deliver: Callable[[Invocation], Any], *, is_client: bool = True
     ) -> None:
-        """`sender` is the mode of the entity that makes the calls. A client has none."""
-        self._target, self._key, self._deliver, self._sender = target, key, deliver, sender
+        self._target, self._key, self._deliver, self._is_client = target, key, deliver, is_client
         self._kind = None if isinstance(target, str) else type_of(target)
 
     def __getattr__(self, name: str) -> Callable[..., Any]:
@@ -66,11 +65,11 @@ class _Proxy(Generic[E]):
     ) -> Invocation:
         try:
             if signature is not None:
-                arguments = signature.dump_arguments(args, kwargs, is_client=self._sender is None)
+                arguments = signature.dump_arguments(args, kwargs, is_client=self._is_client)
             elif args:
                 raise wire.expected("only keyword arguments for a type that is given by name", args, name)
             else:
-                arguments = marks.dumps((self._sender or Mode()).output.encode(kwargs, None), wire.name(name, "handler"))
+                arguments = marks.dumps(INFERRED.encode(kwargs, None), wire.name(name, "handler"))
             kind = type_name(self._target) if self._kind is None else self._kind.name
             return Invocation(kind, wire.name(self._key, "key"), name, arguments, signature)
         except wire.Mismatch as error:

@@ -12,8 +12,7 @@ from types import CoroutineType, coroutine
 from typing import Any
 
 from . import background_tasks, hook, protocol, shared, wire
-from .codec import Codec, Either, Unknown, marks, trust
-from .codec.received import begin_call
+from .codec import Codec, Unknown, Whole, marks, unchecked
 from .context import LATER, Context
 from .definition import EntityType, Handler
 from .host import Host
@@ -86,7 +85,6 @@ def _start(host: Host, task: Task) -> Answer:
     origin = task.origin
     if origin == protocol.QUERY and (handler is None or handler.is_internal or not handler.is_query):
         return again(task, f"{kind.name}.{task.handler} is no query in this code")
-    begin_call()
     arguments: dict[str, Any] = {}
     results: tuple[Result[Any], ...] = ()
     if task.handler != protocol.UPGRADE:
@@ -116,7 +114,7 @@ def _upgrade(kind: EntityType, task: Task) -> str:
         unknown: Unknown = {}
         instance = kind.load(task.state, unknown)
         effects += kind.map_changes(instance)
-        if (state := kind.dump(instance, unknown)) != task.state:
+        if (state := kind.dump(instance, unknown, task.state)) != task.state:
             effects.append(protocol.State(state))
     return _done(task, "null", effects, None)
 
@@ -131,9 +129,9 @@ def _result(host: Host, codec: Codec, task: Task) -> Result[Any]:
     if task.code != protocol.OK:
         return Result(None, code=task.code, error=task.result)
     unknown: Unknown = {}
-    loads = codec.modes.loads if isinstance(codec, Either) else marks.loads
+    loads = codec.loads if isinstance(codec, Whole) else marks.loads
     try:
-        value = trust.run(trust.ACCEPTED, codec.decode, loads(task.result, ""), unknown)
+        value = codec.decode(loads(task.result, ""), unknown)
     except Mismatch as error:
         raise error.within("result") from None
     for _, extra in unknown.values() if unknown and host.is_test else ():
@@ -160,14 +158,19 @@ def _done(task: Task, result: str | None, effects: list[Effect], state: str | No
     return protocol.done(task, wire.bounded(text, protocol.MAX_REPORT, "the effects of the call"))
 
 
+def _outcome(kind: EntityType, instance: object) -> tuple[str, list[Effect]]:
+    """Returns the known fields of a state and the changes of its maps, for comparison."""
+    return unchecked(kind.dump, instance), unchecked(kind.map_changes, instance)
+
+
 def _check_unchanged(
-    kind: EntityType, fields: dict[str, Any], state: str, changes: list[Effect], report: Callable[[BaseException], None]
+    kind: EntityType, fields: dict[str, Any], outcome: object, report: Callable[[BaseException], None]
 ) -> None:
     """Reports a change in the fields of an instance that has outlived its call."""
     instance = object.__new__(kind.cls)
     instance.__dict__ = fields
     with contextlib.suppress(Mismatch):
-        if kind.dump(instance) == state and kind.map_changes(instance) == changes:
+        if _outcome(kind, instance) == outcome:
             return
     report(
         RuntimeError(
@@ -215,8 +218,6 @@ class _Call(Run):
         self._unknown: Unknown = {}
         self._instance = instance = kind.load(task.state, self._unknown)
         self._before = task.state or ("" if kind.has_generated_default or handler.is_query else kind.dump(instance))
-        # The known fields of the state that the handler left and its changes of maps, if they have been computed.
-        self._outcome: tuple[str, list[Effect]] | None = None
         self._scope = scope = Scope(host, task, handler.is_query)
         self._span = span = Span(host, task) if TRACER in sys.modules else None
         self._context = Context(scope, kind, instance, task.trace if span is None else span.traceparent)
@@ -276,9 +277,7 @@ class _Call(Run):
             self._check_fields(final, "expected no change after ctx.delete(), which would discard it")
             return [protocol.Delete()], None
         changes = self._kind.map_changes(self._instance) if self._context._maps else []
-        state = self._kind.dump(self._instance, self._unknown)
-        if not self._unknown:
-            self._outcome = state, changes
+        state = self._kind.dump(self._instance, self._unknown, self._task.state)
         # Only a key with a state is listed.
         if state != self._before or (changes and not self._task.state):
             return changes, state
@@ -310,11 +309,11 @@ class _Call(Run):
         del self._instance, self._context, self._unknown
         if (instance := self._released()) is not None and not is_deleted:
             report = functools.partial(self._host.report, self._task)
-            outcome = self._outcome or (self._kind.dump(instance), self._kind.map_changes(instance))
+            outcome = _outcome(self._kind, instance)
             # The collector may call this while a context variable is being set. Python before 3.12 crashes
             # if a codec then sets another in the same context.
             run: Callable[..., None] = contextvars.copy_context().run
-            weakref.finalize(instance, run, _check_unchanged, self._kind, vars(instance), *outcome, report)
+            weakref.finalize(instance, run, _check_unchanged, self._kind, vars(instance), outcome, report)
 
     def _failed(self, error: BaseException) -> str:
         self._scope.end(has_succeeded=False)

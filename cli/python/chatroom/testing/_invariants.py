@@ -4,16 +4,13 @@ from __future__ import annotations
 
 import collections
 import contextlib
-import contextvars
 import inspect
 import json
-import re
 from collections.abc import AsyncIterator, Awaitable, Iterator, Mapping
 from typing import Any
 
 from .._entities import wire
-from .._entities.codec import Unknown, changes, marks
-from .._entities.definition import EntityType
+from .._entities.codec import Unknown, marks
 from .._entities.warning import NamedWarning
 from ._explain import explain
 from ._isolation import NetworkUse
@@ -29,8 +26,6 @@ from ._world import Reads, World, read_state
 
 # The type in a `check` that asks only how the last task has gone.
 _NO_TYPE = "-"
-# An index or a key in the path of a value.
-_POSITION = r"\[.*?]"
 
 
 class Invariants:
@@ -63,8 +58,6 @@ class Invariants:
             name = "no-network" if isinstance(error, NetworkUse) else "servable"
             return violated(name, f"the state of {type_name}({key!r}) {failure}: {explain(error)}")
         warnings = self._renames.warnings(kind, state, instance, unknown) if unknown or kind.maps else []
-        if kind.mode.is_exact and self._is_switching(type_name):
-            warnings += _unvalidated(kind, instance)
         for name, function, count in version.suite.invariants:
             if name == type_name:
                 self._evaluations[function] += 1
@@ -79,10 +72,6 @@ class Invariants:
                 self._warnings.add(warning)
             warnings += self._warnings.take_unsent()
         return "holds\t" + json.dumps([warning.encode() for warning in warnings]) if warnings else "holds"
-
-    def _is_switching(self, type_name: str) -> bool:
-        earlier = None if self._old is None else self._old.code.types.get(type_name)
-        return earlier is not None and not earlier.mode.is_exact
 
     def check_world(self, text: str) -> str:
         """Checks the invariants over all entities, and sums up the run."""
@@ -106,7 +95,6 @@ class Invariants:
         summary = {
             "invariants": [(function.__name__, self._evaluations[function]) for function in declared],
             "warnings": [warning.encode() for warning in self._warnings.all() + SESSIONS.warnings()],
-            "notes": sorted(self._warnings.notes),
             "set_aside": set_aside,
             "handlers": [*handlers, *(f"task {name}" for name in version.code.tasks)],
             "mocks": self._outside.usage(),
@@ -136,19 +124,6 @@ class Invariants:
 def violated(name: str, reason: str) -> str:
     """Returns the answer for a violation."""
     return f"violated\t{name}\t{wire.reason(reason)}"
-
-
-def _unvalidated(kind: EntityType, instance: object) -> list[NamedWarning]:
-    """Returns what the default mode would do to a state, and no longer does after this deploy."""
-    change = f'with validate="input" for {kind.name}, validation no longer'
-    try:
-        _, places = contextvars.Context().run(changes.collect, kind.validate, instance)
-    except wire.Mismatch as error:
-        path = re.sub(_POSITION, "", error.path)
-        text = f"{change} refuses a wrong {path.lstrip('.') or 'value'}"
-        return [NamedWarning("validation-dropped", kind.name + path, text)]
-    advice = "if the code relies on that, assign it in the handler"
-    return [NamedWarning("validation-dropped", place, f"{change} updates {place}: {advice}") for place in places]
 
 
 def _evaluate(invariant: Function, *arguments: object) -> str | None:

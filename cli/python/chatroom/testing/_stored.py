@@ -11,7 +11,7 @@ from datetime import timedelta
 from typing import Any
 
 from .._entities import protocol, wire
-from .._entities.codec import Codec, Unknown, changes, difference
+from .._entities.codec import Codec, Unknown, difference
 from .._entities.codec.parts import layout_of
 from .._entities.codec.scalars import SCALARS
 from .._entities.definition import EntityType
@@ -62,7 +62,7 @@ def write_back(
     kind: EntityType, state: str, instance: object, unknown: Unknown, may_defer: MayDefer
 ) -> list[NamedWarning]:
     """Writes a state that was just read, as a call would, and reads it again. Raises if either fails."""
-    written = inspecting(_dump, kind, instance, unknown)
+    written = inspecting(_dump, kind, instance, unknown, state)
     if written == state:
         return []
 
@@ -109,9 +109,9 @@ def check_task(name: str, signature: Signature, arguments: str) -> list[NamedWar
     ]
 
 
-def _dump(kind: EntityType, instance: object, unknown: Unknown) -> str:
+def _dump(kind: EntityType, instance: object, unknown: Unknown, earlier: str) -> str:
     """Returns a state with the items of its maps that were not deferred, spelled as the simulator spells it."""
-    state = kind.dump(instance, unknown)
+    state = kind.dump(instance, unknown, earlier)
     if not kind.maps:
         return state
     items: dict[str, list[str]] = {name: [] for name in kind.maps}
@@ -124,15 +124,14 @@ def _dump(kind: EntityType, instance: object, unknown: Unknown) -> str:
 
 def _varying(first: dict[str, Any], read: Callable[[str], dict[str, Any]], text: str) -> set[str]:
     """Returns the fields in which `first`, which was read from `text`, differs from what a later reader gets."""
-    epoch, report = CLOCK.epoch, changes.report
-    # The date is made up, so nothing that a validator makes of it is a finding.
-    CLOCK.epoch, changes.report = epoch + _LATER, lambda _: None
+    epoch = CLOCK.epoch
+    CLOCK.epoch += _LATER
     try:
         second = read(text)
     except (Exception, NetworkUse):  # noqa: BLE001 (the application's `upgrade` may raise anything)
         return set()
     finally:
-        CLOCK.epoch, changes.report = epoch, report
+        CLOCK.epoch = epoch
     return {field for name, value in first.items() for field in _differing(value, second.get(name), name)}
 
 

@@ -10,9 +10,7 @@ from .._entities.warning import NamedWarning
 class Warnings:
     """They outlast a run, since a survey or a sample may end without the message `rest`."""
 
-    def __init__(self, at_start: Iterable[NamedWarning], notes: Iterable[str]) -> None:
-        # These fail no test.
-        self.notes = set(notes)
+    def __init__(self, at_start: Iterable[NamedWarning]) -> None:
         self._all = dict.fromkeys(at_start)
         self._unsent: list[NamedWarning] = []
 

@@ -16,9 +16,9 @@ from pathlib import Path
 
 from .._entities import batch, no_io, protocol, run, wire
 from .._entities import task as tasks
-from .._entities.application import format_failure, notes
+from .._entities.application import format_failure
 from .._entities.background_tasks import Cancellation
-from .._entities.codec import changes, items, marks
+from .._entities.codec import marks
 from .._entities.host import Code, Host
 from .._entities.manifest import manifest
 from .._entities.process import exit_if_forked, exit_now
@@ -153,8 +153,7 @@ def _answer_all(new: Version, simulator: _Simulator) -> None:
     outside = Outside(new, old)
     new.activate()
     _check_declarations(new)
-    warnings = Warnings([*outside.warnings, *_unloaded_files(new, old)], notes(new.code))
-    items.note = lambda text: warnings.notes.update([text] if Version.active is new else [])
+    warnings = Warnings([*outside.warnings, *_unloaded_files(new, old)])
     current = _Run(new, old, simulator, "0", outside, warnings, is_rehearsal=is_rehearsal)
     suites = [new.suite] if old is None else [new.suite, old.suite]
     CONNECTIONS.are_shared = any(suite.declarations for suite in suites)
@@ -272,7 +271,6 @@ class _Run(Host):
         self._violation: str | None = None
         # Why no further run begins. Class attributes are not reset, so a shrunk story could not be trusted.
         self.refusal: str | None = None
-        changes.report = self._warn_of_value
         SESSIONS.reset()
         seed(run_seed)
         CLOCK.reset()
@@ -405,10 +403,6 @@ class _Run(Host):
             self.refusal = f"{task.type}.{task.handler}: {warning.text}"
             self.report(task, wire.Mismatch(warning.text))
         else:
-            self._warnings.add(warning)
-
-    def _warn_of_value(self, warning: NamedWarning) -> None:
-        if Version.active is self._new:
             self._warnings.add(warning)
 
     def report_attempt(self, task: protocol.Task, error: BaseException, *, is_mistake: bool) -> None:

@@ -11,8 +11,6 @@ pub(crate) struct Coverage {
     pub invariants: Vec<(String, u64)>,
     /// Sentences about what may be wrong, each of which may end in its name in brackets.
     pub warnings: Vec<String>,
-    /// Advice that leaves the verdict as it is.
-    pub(super) notes: BTreeSet<String>,
     /// Sentences about invariants that have failed, and could not know better.
     set_aside: BTreeSet<String>,
     /// All handlers and tasks, if the worker names them.
@@ -41,7 +39,6 @@ impl Coverage {
         let mut coverage = Self {
             invariants: serde_json::from_value(field("invariants")).ok()?,
             warnings: serde_json::from_value(field("warnings")).ok()?,
-            notes: serde_json::from_value(field("notes")).unwrap_or_default(),
             set_aside: serde_json::from_value(field("set_aside")).unwrap_or_default(),
             handlers: serde_json::from_value(field("handlers")).ok(),
             mocks: BTreeMap::new(),
@@ -65,7 +62,6 @@ impl Coverage {
         for (name, counts) in other.mocks {
             self.count_mock(name, counts);
         }
-        self.notes.extend(other.notes);
         self.set_aside.extend(other.set_aside);
         self.warnings.extend(other.warnings);
         self.warnings.sort_unstable();

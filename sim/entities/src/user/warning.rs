@@ -111,6 +111,11 @@ names! {
         AmbiguousType = "ambiguous-type",
         SharedAttribute = "shared-attribute",
         SharedConnection = "shared-connection",
+        MockSignature = "mock-signature",
+        Other = "other",
+    }
+    Retired {
+        DiscardedChange = "discarded-change",
         ValueReplaced = "value-replaced",
         ValueRetyped = "value-retyped",
         ValidationDropped = "validation-dropped",
@@ -118,11 +123,6 @@ names! {
         ValidatorRaised = "validator-raised",
         SerializerSkipped = "serializer-skipped",
         InvalidArgument = "invalid-argument",
-        MockSignature = "mock-signature",
-        Other = "other",
-    }
-    Retired {
-        DiscardedChange = "discarded-change",
     }
 }
 

@@ -3,19 +3,20 @@
 Both directions check types, and `decode` returns what `encode` was given. An invalid value therefore fails the call
 that produced it, and never reaches a later call.
 
-There are two validation modes, and `modes` chooses between them. The *default mode* (`validate="always"`) reruns the
-application's validators on every read. The *exact mode* (`validate="input"`) runs them only on input, and restores
-stored values exactly as they were written.
+The same annotation has a codec for each `Role`. Input goes through the application's validators, and output through its
+serializers. What is stored goes through neither, with two exceptions: `pairs` keeps an encrypted field encrypted, and
+`restoring` lets a class supply what the data lacks.
 """
 
-from .base import Codec, Extra, Schemas, Unknown
-from .builder import ANY, INFERRED, Builder, Checks, codec_for
-from .model_reader import without_defaults
-from .modes import Either, Mode, Modes, infer
+from .base import Codec, Extra, Role, Schemas, Unknown
+from .builder import INFERRED, Builder, codec_for
+from .constraints import unchecked
+from .containers import ANY
+from .fields import Fields, default_of
+from .models import for_anyone, without_defaults
 from .parts import difference
-from .received import receiving
-from .records import Fields, default_of
 from .scalars import NONE, STRING, loads_exactly
+from .stored import Stored, Whole, clear_fields, infer, loader_for
 
 __all__ = [
     "ANY",
@@ -23,20 +24,22 @@ __all__ = [
     "NONE",
     "STRING",
     "Builder",
-    "Checks",
     "Codec",
-    "Either",
     "Extra",
     "Fields",
-    "Mode",
-    "Modes",
+    "Role",
     "Schemas",
+    "Stored",
     "Unknown",
+    "Whole",
+    "clear_fields",
     "codec_for",
     "default_of",
     "difference",
+    "for_anyone",
     "infer",
+    "loader_for",
     "loads_exactly",
-    "receiving",
+    "unchecked",
     "without_defaults",
 ]

@@ -33,16 +33,16 @@ NO_SECRET = (
 
 
 class Role(enum.Enum):
-    """What the codec of a class with validators is for."""
+    """What a codec is for."""
 
+    # JSON from outside, which validators check and convert.
     INPUT = enum.auto()
-    # A value that is stored or passed, and a field of such a model.
+    # A value that is stored or passed on, and comes back as it was.
     STORED = enum.auto()
-    PART = enum.auto()
-    # Output that anyone may read, in which serializers and `exclude` hide what they are meant to. Only the default
-    # mode validates it.
+    # The same from a typed client, whose arguments are normalized and checked as input.
+    CLIENT = enum.auto()
+    # Output that anyone may read, in which serializers and `exclude` hide what they are meant to.
     SHOWN = enum.auto()
-    UNCHECKED = enum.auto()
 
 
 class Codec(ABC):
@@ -84,6 +84,29 @@ class Codec(ABC):
     def as_key(self) -> Codec | None:
         """Returns the codec for these values as keys of an object, where JSON allows only strings."""
         return None
+
+
+class Wrapper(Codec):
+    """Adds to what another codec does."""
+
+    def __init__(self, plain: Codec) -> None:
+        self.plain = plain
+        self.name, self.collation = plain.name, plain.collation
+
+    def decode(self, data: Any, unknown: Unknown) -> Any:
+        return self.plain.decode(data, unknown)
+
+    def encode(self, value: Any, unknown: Unknown) -> Any:
+        return self.plain.encode(value, unknown)
+
+    def schema(self, schemas: Schemas) -> Schema:
+        return self.plain.schema(schemas)
+
+    def tags(self) -> dict[str, Collection[Any]]:
+        return self.plain.tags()
+
+    def as_key(self) -> Codec | None:
+        return self if self.plain.as_key() is self.plain else self.plain.as_key()
 
 
 class Schemas:

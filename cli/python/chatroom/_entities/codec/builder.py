@@ -9,77 +9,44 @@ import enum
 import functools
 import typing
 from collections import abc
-from datetime import date, datetime, timedelta
-from typing import Annotated, Any, Literal, TypeVar
+from collections.abc import Callable, Sequence
+from datetime import date, datetime, time, timedelta
+from typing import Annotated, Any, Literal, NamedTuple, TypeVar
 
 from .. import hints
-from ..wire import Mismatch, expected
-from .adapters import adapter_for, is_converter, is_pydantic_type
+from ..wire import Mismatch
+from . import declarations, records
+from .adapters import adapter_for, is_converter, is_pydantic_type, pydantic
 from .base import Codec, Role, Schema, Schemas, Unknown
-from .constraints import Constrained, Passed, has_constraints, is_parser
-from .containers import Array, Dict, Tuple
-from .core_schemas import UserCode, complete, model_of, nodes_of, own_function, serializes, validates
-from .exact import Atom, ExactModel
+from .constraints import Limited, Normalized, Validated, has_constraints, is_parser, limits_of
+from .containers import ANY, Array, Defaulting, Dict, Json, Spelled, Tuple
+from .core_schemas import Hooks, classes_of, hooks_of, nodes_of, validates
+from .declarations import ARRAYS, DICTS, outline_of
+from .fields import Deferred, Fields, ShownFields, default_of
 from .iterables import use_lists_in
-from .models import Model
-from .records import Dataclass, ExactDataclass, NamedTuple, Record, TypedDict
-from .scalars import NONE, SCALARS, STRING, Choice, Flags, Number
+from .models import Model, Output
+from .pairs import Pair, Paired
+from .restoring import Constructor, RestoredFields
+from .scalars import FLOAT, NONE, SCALARS, Choice, Flags, Number
+from .stored_models import Atom, Binary, StoredModel
 from .texts import text_codec
 from .unions import ChosenByPydantic, Union
+from .validation import Validation
 
-# How many levels of a parser's result get their types. An alias may contain itself.
-_PARSED_DEPTH = 4
-# The class that each kind of collection is read as.
-_ARRAYS: dict[Any, type] = {
-    **{kind: kind for kind in (list, tuple, set, frozenset, collections.deque)},
-    **dict.fromkeys((abc.Sequence, abc.MutableSequence, abc.Collection, abc.Iterable), list),
-    **dict.fromkeys((abc.Set, abc.MutableSet), set),
-}
-_DICTS: dict[Any, type] = {
-    **{kind: kind for kind in (dict, collections.OrderedDict, collections.Counter)},
-    **dict.fromkeys((abc.Mapping, abc.MutableMapping), dict),
-}
 _SUPPORTED = (
     "None, bool, int, float, str, bytes, Decimal, UUID, a date, time or duration, Literal, an Enum, a dataclass, "
     "TypedDict, NamedTuple, a pydantic model, list, tuple, set, dict, a union or Any"
 )
 
 
-class _Any(Codec):
-    """Plain JSON data, which is read back as it was written."""
-
-    name = "None, a bool, a number, a string, a list or a dict"
-
-    def __init__(self) -> None:
-        self._codecs = {**SCALARS, list: Array(list, self), dict: Dict(STRING, self)}
-
-    def decode(self, data: Any, unknown: Unknown) -> Any:
-        return self._codec(data).decode(data, unknown)
-
-    def encode(self, value: Any, unknown: Unknown) -> Any:
-        return self._codec(value).encode(value, unknown)
-
-    def schema(self, schemas: Schemas) -> Schema:
-        return {}
-
-    def as_key(self) -> Codec:
-        return STRING
-
-    def _codec(self, value: Any) -> Codec:
-        for kind in type(value).__mro__:
-            if kind in self._codecs:
-                return self._codecs[kind]
-        raise expected(self.name, value)
-
-
-class _Inferred(_Any):
+class _Inferred(Json):
     """Writes any supported value by its own type. It is for output without an annotation, such as events."""
 
     name = "JSON data, or a value of a type that an annotation could name"
 
-    def __init__(self, *, is_shown: bool, is_exact: bool = False) -> None:
+    def __init__(self, role: Role) -> None:
         super().__init__()
-        self.is_shown, self.is_exact = is_shown, is_exact
+        self.role = role
         self._codecs.update({kind: Array(kind, self) for kind in (tuple, set, frozenset)})
         self._codecs[collections.deque] = Array(list, self, collections.deque)
 
@@ -97,20 +64,17 @@ class _Inferred(_Any):
         return self._codecs.get(kind) or _codec_for_class(kind, self) or super()._codec(value)
 
 
-ANY = _Any()
-INFERRED = _Inferred(is_shown=True)
+INFERRED = _Inferred(Role.SHOWN)
 # For what is going to be stored, such as the result of an `upgrade`.
-INFERRED_WHOLE = _Inferred(is_shown=False)
-INFERRED_OUTPUT = _Inferred(is_shown=True, is_exact=True)
-INFERRED_EXACT = _Inferred(is_shown=False, is_exact=True)
+INFERRED_WHOLE = _Inferred(Role.STORED)
 
 
 @functools.lru_cache(maxsize=1024)
 def _codec_for_class(kind: type, inferred: _Inferred) -> Codec | None:
     is_plain = issubclass(kind, (*SCALARS, list, tuple, set, frozenset, dict))
     if issubclass(kind, enum.Enum) or dataclasses.is_dataclass(kind) or (is_pydantic_type(kind) and not is_plain):
-        return Builder(unbound=inferred, is_shown=inferred.is_shown, is_exact=inferred.is_exact).codec(kind)
-    return next(filter(None, map(text_codec, kind.__mro__)), None)
+        return Builder(inferred.role, unbound=inferred).codec(kind)
+    return next(filter(None, (text_codec(base, is_shown=inferred.role is Role.SHOWN) for base in kind.__mro__)), None)
 
 
 class _Recursion(Codec):
@@ -132,113 +96,115 @@ class _Recursion(Codec):
         return schemas.refer(self._identity, self.name, lambda: self.target.schema(schemas))
 
 
-class Checks(enum.Enum):
-    """What a codec applies of the rest of an `Annotated`."""
+class _Scope(NamedTuple):
+    """Where the builder is."""
 
-    NONE = enum.auto()
-    CONSTRAINTS = enum.auto()
-    VALIDATORS = enum.auto()
-    ALL = enum.auto()
-    # A reader applies the constraints that hold for every value that validation yields, and a writer is `Passed`.
-    PASSED = enum.auto()
+    # The field's default, the validators of its class that follow its constraints, and whether a hook may assign it.
+    default: Callable[[], Any] | None = None
+    later: Sequence[Any] = ()
+    is_assigned: bool = False
+    # The model at whose fields it is, and its configuration. Their data is as pydantic writes it.
+    model: Any = None
+    config: dict[str, Any] | None = None
+    # Whether the field's class stores it through its serializer, and whether `in_clear` names a field around it.
+    is_paired: bool = False
+    in_clear: bool = False
+    # Whether it is at the fields of a dataclass of pydantic, whose constructor runs their validators.
+    is_validated_later: bool = False
+    # Whether it is within a type whose validator sees the input first, and may supply a missing tag.
+    is_parsed: bool = False
+
+
+_NEW_FIELD = {"later": (), "is_assigned": False, "is_paired": False}
 
 
 class Builder:
     """Makes codecs. It makes only one for each class and alias, which lets those contain each other.
 
-    `checks` are only for arguments: version 0.1.0 has stored states without them.
+    `in_clear` names the fields that are stored by their types even if they have a serializer and a validator.
     `unbound` is the codec for a type variable that has no value.
-    `is_shown` is for output that anyone may read, in which serializers and `exclude` hide what they are meant to.
-    `is_exact` is for `validate="input"`. With `keeps_history`, the default mode can write what its codecs read.
+    With `reads_output`, data lacks the excluded fields, and has those with a serializer as that has written them.
     """
 
     def __init__(
-        self,
-        *,
-        checks: Checks = Checks.NONE,
-        unbound: Codec = ANY,
-        is_shown: bool = False,
-        is_exact: bool = False,
-        keeps_history: bool = False,
-        role: Role | None = None,
-        may_set_derived: bool = True,
+        self, role: Role = Role.STORED, in_clear: Sequence[str] = (), *, unbound: Codec = ANY, reads_output: bool = False
     ) -> None:
-        if is_shown:
-            role = Role.UNCHECKED if is_exact else Role.SHOWN
-        self._role = role or (Role.INPUT if checks is Checks.ALL else Role.STORED)
-        self._is_shown = is_shown
-        self._is_exact = is_exact and not is_shown
-        self._keeps_history = keeps_history
-        # Whether input may set a field with `init=False`, as in the releases before `validate="input"`.
-        self._may_set_derived = may_set_derived
-        self._models: list[Model] = []
-        self._checks = checks
-        # Whether some codec so far has a check or a model, and so reads input in another way than a passed value.
+        self._role, self._in_clear, self._unbound, self._reads_output = role, in_clear, unbound, reads_output
+        self._is_stored = role in (Role.STORED, Role.CLIENT)
+        self._scope = _Scope()
+        self._known: dict[object, Codec] = {}
+        self._records: list[records.Record] = []
+        self._aliases: dict[type, dict[str, str]] = {}
+        self._models = 0
+        # Whether some codec so far has a model, a check or a hook, and so depends on its role.
         self.has_checks = False
-        # Whether one has a validator in an `Annotated`, and whether one is for a dataclass or a type of pydantic.
-        self.has_converters = self.has_classes = False
+        # Whether a writer checks constraints.
+        self.has_constraints = False
         # Whether one is for a `Decimal`, which needs all digits of a number.
         self.has_decimals = False
-        # The fields that an exact codec would store without a serializer that may encrypt them.
-        self.pairs: set[str] = set()
-        self._unbound = unbound
-        # Whether it is at the fields of a dataclass of pydantic, whose constructor runs their validators.
-        self._is_validated_later = False
-        # Whether it is within a type whose validator sees the input first, and may supply a missing tag.
-        self._is_parsed = False
-        # The model at whose fields it is, and its configuration. Their data is as pydantic writes it.
-        self._owner: Any = None
-        self._config: dict[str, Any] | None = None
-        self._place = ""
-        self._known: dict[object, Codec] = {}
+        # Whether output may say less than stored data, even without checks.
+        self.has_details = False
+        # Whether a reader must run some of the application's code, to decrypt a field or to derive an attribute.
+        self.needs_validators = False
 
-    def dataclasses(self) -> list[type]:
+    def known_dataclasses(self) -> list[type]:
         """Returns those that were met so far."""
-        within = [kind for model in self._models for kind in model.classes() if dataclasses.is_dataclass(kind)]
-        return [*within, *(codec.kind for codec in self._known.values() if isinstance(codec, ExactDataclass))]
+        return [record.kind for record in self._records if isinstance(record, records.Dataclass)]
 
-    def validated(self) -> list[type]:
-        """Returns the classes so far whose validators run at each read."""
-        records = [codec.kind for codec in self._known.values() if isinstance(codec, Dataclass) and codec.validates]
-        return [*records, *(kind for model in self._models for kind in model.validated())]
-
-    def has_hooks(self) -> bool:
-        """Returns whether a class that the exact mode has met so far has a validator or a serializer."""
-        kinds = [codec.kind for codec in self._known.values() if isinstance(codec, Record)]
-        schemas = filter(None, (getattr(kind, "__pydantic_core_schema__", None) for kind in kinds))
-        nodes = (node for schema in schemas for node in nodes_of(schema))
-        return any(hasattr(kind, "__post_init__") for kind in kinds) or any(validates(n) or serializes(n) for n in nodes)
-
-    def field(self, hint: Any, place: str, default: object = None) -> Codec:
-        """Returns the codec of a field or a parameter, or raises a `TypeError` that names its place."""
-        outer, self._place = self._place, place
-        try:
-            return self.codec(Annotated[hint, default] if hints.is_pydantic_field(default) else hint)
-        except TypeError as error:
-            raise TypeError(f"{place}: {error}") from None
-        finally:
-            self._place = outer
+    def mark_fields(self) -> None:
+        """Lets the codecs so far mark each field that a validator might change."""
+        for record in self._records:
+            record.fields.is_marked = isinstance(record.fields, RestoredFields) and record.fields.has_validators
 
     @contextlib.contextmanager
-    def within(self, model: Any) -> abc.Iterator[Builder]:
-        """Within this block, it makes the codecs for the fields of a model."""
-        outer = self._owner, self._config, self._checks
-        self._owner, self._config, self._checks = model, {**model.model_config, "defer_build": False}, Checks.NONE
+    def _within(self, **changes: Any) -> abc.Iterator[None]:
+        outer, self._scope = self._scope, self._scope._replace(**changes)
         try:
-            yield self
+            yield
         finally:
-            self._owner, self._config, self._checks = outer
+            self._scope = outer
+
+    def field(self, hint: Any, place: str, default: Any = dataclasses.MISSING, **scope: Any) -> Codec:
+        """Returns the codec of a field or a parameter, or raises a `TypeError` that names its place."""
+        given = default.default if isinstance(default, dataclasses.Field) else default
+        hint = Annotated[hint, given] if hints.is_pydantic_field(given) else hint
+        hint = hint if self._role is Role.INPUT else declarations.without_options(hint)
+        try:
+            in_clear = self._scope.in_clear or place in self._in_clear
+            with self._within(**{**_NEW_FIELD, "default": default_of(default), "in_clear": in_clear, **scope}):
+                return self._paired(self.codec(hint), hint, place)
+        except TypeError as error:
+            raise TypeError(f"{place}: {error}") from None
+
+    def _paired(self, plain: Codec, hint: Any, place: str) -> Codec:
+        """Heeds a serializer and a validator in the annotation of a field, unless its class does."""
+        if self._role is not Role.STORED or self._scope.is_paired or isinstance(plain, Atom):
+            return plain
+        hooks = declarations.hooks_in(hint, list(declarations.metadata_in(hint)))
+        if hooks is None or not hooks.validates:
+            return plain
+        self.has_checks = True
+        pair = Pair(plain, place, self._scope.in_clear, may_be_bare=self._reads_output)
+        return Paired(plain, pair, Validation(hooks, {}, self._read_model).whole_site())
+
+    def _read_model(self, kind: Any, data: Any, unknown: Unknown) -> Any:
+        try:
+            return (self._known.get(kind) or Builder().codec(kind)).decode(data, unknown)
+        except TypeError as error:
+            raise Mismatch(str(error)) from None
 
     def codec(self, hint: Any) -> Codec:
         """Returns the codec of an annotation, or raises `TypeError`."""
-        if self._config is None:
+        if (config := self._scope.config) is None:
             return self._codec(hint)
-        hint = _resolved(hint, self._owner)
-        as_values = bool(self._config.get("use_enum_values"))
-        if as_values and self._is_exact and typing.get_origin(hint) is Literal:
+        hint = declarations.resolved(hint, self._scope.model)
+        as_values = bool(config.get("use_enum_values"))
+        if as_values and typing.get_origin(hint) is Literal:
             return Choice(typing.get_args(hint), as_values=True)
-        if hint in (bytes, bytearray, timedelta) or (as_values and isinstance(hint, enum.EnumMeta)):
-            return self._model(hint, self._config, is_custom=True)
+        if hint in (bytes, bytearray):
+            return Binary(self._pydantic_type(hint), hint)
+        if hint is timedelta or (as_values and isinstance(hint, enum.EnumMeta)):
+            return self._pydantic_type(hint)
         known = dict(self._known)
         try:
             return self._codec(hint)
@@ -246,7 +212,7 @@ class Builder:
             # The codecs that were begun meanwhile lack fields.
             self._known = known
             try:
-                return self._model(hint, self._config)
+                return self._pydantic_type(hint)
             except TypeError:
                 raise error from None
 
@@ -267,10 +233,7 @@ class Builder:
         if kind is Literal:
             return Choice(arguments)
         if kind in hints.UNIONS:
-            models = len(self._models)
-            union = Union([self.codec(member) for member in arguments], lambda: self.has_checks)
-            has_choice = self._role is Role.INPUT and len(self._models) > models and not union.is_optional
-            return self._chosen(union, hint, is_tagged=False) if has_choice else union
+            return self._union(hint, arguments)
         if hints.is_alias(kind):
             return self._alias(hint)
         if isinstance(kind, type) and (codec := self._container(kind, arguments) or self._class(hint, kind)):
@@ -280,103 +243,173 @@ class Builder:
             raise TypeError(f"{problem}: expected quotes around the whole annotation")
         raise TypeError(getattr(kind, "_not_a_value", f"unsupported type {hint!r}: expected {_SUPPORTED}"))
 
-    def _annotated(self, hint: Any, plain: Any, metadata: tuple[Any, ...]) -> Codec:
-        # Such as `Base64Bytes`, which need not be text without its encoder. An encoder may also encrypt.
-        encoders = [item for item in metadata if type(item).__name__ in ("EncodedBytes", "EncodedStr")]
-        if encoders and self._is_exact and self._config is not None:
-            return self._model(Annotated[(plain, *encoders)], is_custom=True)
-        builder, checks = self._select(metadata)
-        # What such a validator hands to pydantic has not been through the codecs of the parts.
-        is_parsed = any(is_parser(item) or type(item).__name__ == "WrapValidator" for item in checks)
-        known, outer = dict(self._known), self._is_parsed
-        is_within_parser = self._is_parsed = outer or is_parsed
-        try:
-            codec = builder.codec(plain)
-        except TypeError:
-            if not has_constraints(metadata):
-                raise
-            self._known = known
-            return self._model(hint, is_custom=True)
-        finally:
-            self._is_parsed = outer
-        self.has_classes |= builder.has_classes
-        self.pairs |= builder.pairs
-        if self._checks is Checks.NONE or not has_constraints(metadata):
-            return codec
-        self.has_checks = True
-        # A discriminator needs the fields of its alternatives.
-        is_tagged = any(getattr(item, "discriminator", None) for item in checks)
-        if isinstance(codec, Union) and not self._is_exact and (choosers := list(filter(_chooses, checks))):
-            codec = self._chosen(codec, Annotated[(plain, *choosers)], is_tagged=is_tagged and not is_within_parser)
-        is_exact = self._checks is Checks.CONSTRAINTS
-        outline = plain if is_tagged else _outline(plain, _PARSED_DEPTH if is_parsed and not is_exact else 0)
-        # Pydantic runs some validators of a class even on an instance.
-        if has_constraints(checks) and not (is_exact and _has_class(outline)):
-            codec = Constrained(codec, outline, checks, is_exact=is_exact)
-        if self._checks is Checks.PASSED and not self._is_validated_later:
-            return self._passed(hint, codec, metadata) if self._is_exact or any(map(is_converter, metadata)) else codec
-        return codec
+    def _union(self, hint: Any, arguments: tuple[Any, ...]) -> Codec:
+        models, members = self._models, [self.codec(member) for member in arguments]
+        inputs = functools.cache(lambda member: Builder(Role.INPUT).codec(arguments[members.index(member)]))
+
+        def is_valid(member: Codec, data: Any) -> bool:
+            with contextlib.suppress(Mismatch, TypeError):
+                return inputs(member).decode(data, {}) is not None
+            return False
+
+        labels = [] if self._role is Role.SHOWN else list(map(hints.title_of, arguments))
+        union = Union(members, lambda: self.has_checks, labels, is_valid if self._is_stored else None)
+        self.has_details |= not union.is_optional
+        has_choice = self._role is Role.INPUT and self._models > models and not union.is_optional
+        return self._chosen(union, hint, is_tagged=False) if has_choice else union
 
     def _chosen(self, union: Union, hint: Any, *, is_tagged: bool) -> Codec:
         try:
-            return ChosenByPydantic(union, self._model(hint), is_tagged=is_tagged)
+            return ChosenByPydantic(union, self._pydantic_type(hint), is_tagged=is_tagged)
         except TypeError:
             # Pydantic does not know every type that has a codec.
             return union
 
-    def _select(self, metadata: tuple[Any, ...]) -> tuple[Builder, list[Any]]:
-        """Returns the builder for the type in an `Annotated`, and the items that apply to it."""
-        if self._is_validated_later and (self._is_exact or self._checks is not Checks.PASSED):
-            return self, [] if self._is_exact or any(map(is_converter, metadata)) else list(metadata)
-        if self._checks is Checks.VALIDATORS:
-            return self, list(filter(is_converter, metadata))
-        if self._checks is not Checks.PASSED:
-            return self, list(metadata)
-        builder, checks = self, []
-        for item in metadata:
-            if not is_converter(item):
-                checks.append(item)
-            elif not is_parser(item):
-                # The constraints so far are about what it takes, and not about what it returns.
-                builder, checks = Builder(is_exact=self._is_exact), []
-        return builder, [] if self._is_exact else checks
+    def _annotated(self, hint: Any, plain: Any, metadata: tuple[Any, ...]) -> Codec:
+        # Such as `Base64Bytes`, which need not be text without its encoder. An encoder may also encrypt.
+        if self._scope.config is not None and (encoders := list(filter(declarations.is_encoder, metadata))):
+            return self._pydantic_type(Annotated[(plain, *encoders)])
+        if self._role is Role.SHOWN and declarations.hooks_in(hint, list(metadata)):
+            return self._pydantic_type(hint, mode="serialization")
+        checks = [] if self._scope.is_validated_later and any(map(is_converter, metadata)) else list(metadata)
+        # What such a validator hands to pydantic has not been through the codecs of the parts.
+        is_parsed = any(is_parser(item) or type(item).__name__ == "WrapValidator" for item in checks)
+        known, is_within_parser = dict(self._known), self._scope.is_parsed or is_parsed
+        try:
+            with self._within(is_parsed=is_within_parser):
+                codec = self.codec(plain)
+        except TypeError:
+            if not has_constraints(metadata):
+                raise
+            self._known = known
+            return self._pydantic_type(hint)
+        if self._role is Role.SHOWN or not has_constraints(metadata):
+            return codec
+        # Pydantic runs some validators of a class even on an instance.
+        bare = Any if declarations.has_record(outline := outline_of(plain, 0)) else outline
+        if self._role is Role.STORED:
+            return self._limited(codec, bare, *limits_of(metadata))
+        if self._role is Role.CLIENT:
+            is_own = self._scope.config is None and not self._scope.is_validated_later
+            own = [item for item in metadata if not declarations.chooses(item)]
+            return Normalized(codec, Validated(codec, bare, own)) if is_own and own else codec
+        self.has_checks = True
+        # A discriminator needs the fields of its alternatives.
+        is_tagged = any(getattr(item, "discriminator", None) for item in checks)
+        if isinstance(codec, Union) and (choosers := list(filter(declarations.chooses, checks))):
+            codec = self._chosen(codec, Annotated[(plain, *choosers)], is_tagged=is_tagged and not is_within_parser)
+        outline = plain if is_tagged else outline_of(plain, declarations.DEPTH if is_parsed else 0)
+        return Validated(codec, outline, checks) if has_constraints(checks) else codec
 
-    def _passed(self, hint: Any, plain: Codec, metadata: tuple[Any, ...]) -> Codec:
-        self.has_converters = True
-        checked, unchecked = (
-            Builder(checks=checks, is_exact=self._is_exact, role=Role.STORED).codec(hint)
-            for checks in (Checks.ALL, Checks.VALIDATORS)
-        )
-        # Only clients have exact codecs of this kind, and their arguments are input.
-        return Passed(plain, checked, unchecked, metadata, None if self._is_exact else self._place)
+    def _limited(self, plain: Codec, outline: Any, limits: Sequence[Any], later: Sequence[Any]) -> Codec:
+        if not limits:
+            return plain
+        self.has_constraints, scope = True, self._scope
+        engine = (scope.config or {}).get("regex_engine")
+        config = {"regex_engine": engine} if engine else None
+        later = [*later, *scope.later]
+        return Limited(plain, outline, limits, later, config, scope.default, is_assigned=scope.is_assigned)
 
-    def _model(self, hint: Any, config: Any = None, *, is_custom: bool = False) -> Codec:
-        self.has_checks = self.has_classes = True
-        if self._is_exact:
-            is_model = isinstance(hint, type) and hasattr(hint, "model_fields")
-            return self._exact_model(hint) if is_model else _atom(hint, config or self._config, is_custom=is_custom)
-        bare = functools.partial(_bare_field, self._is_shown)
-        model = Model(hint, config, self._role, bare, lambda: Builder(is_exact=True, keeps_history=True).codec(hint))
-        self._models.append(model)
-        self.has_decimals |= model.has_decimals
-        return model
+    def _pydantic_type(self, hint: Any, mode: str = "validation") -> Codec:
+        self.has_checks = True
+        self._models += 1
+        if not self._is_stored:
+            model = Model(hint, mode)
+            self.has_decimals |= model.has_decimals
+            return self._output(model, hint) if self._role is Role.SHOWN else model
+        if isinstance(hint, type) and hasattr(hint, "model_fields"):
+            return self._known.get(hint) or self._stored_model(hint)
+        adapter = adapter_for(hint, self._scope.config)
+        schema = adapter.core_schema
+        # Such as `FutureDate`, whose constraint holds only for input.
+        if moment := {"date": date, "datetime": datetime}.get(schema["type"]):
+            return self._limited(Builder().codec(moment), hint, [None] if "tz_constraint" in schema else [], ())
+        # Pydantic would validate such a class at each read.
+        if classes_of(schema) and any(map(validates, nodes_of(schema))):
+            raise TypeError(f"unsupported type {hint!r}: expected {_SUPPORTED}")
+        return Atom(hints.title_of(hint), adapter)
 
-    def _exact_model(self, kind: Any) -> Codec:
-        if kind in self._known:
-            return self._known[kind]
-        if self._config is None:
-            self.pairs.update(UserCode(adapter_for(kind).core_schema).pairs())
-        else:
-            complete(kind)
-        model = self._known[kind] = ExactModel(kind, hints.title_of(kind), kind)
-        model.keeps_history = self._keeps_history
-        with self.within(kind):
-            for name, field in kind.model_fields.items():
-                hint = Annotated[(field.annotation, *field.metadata)] if field.metadata else field.annotation
-                model.fields.codecs[name] = self.field(hint, f"{kind.__name__}.{name}")
-            if kind.model_config.get("extra") == "allow":
-                model.extra = self.codec(_extra_of(kind))
-        return model
+    def _output(self, plain: Codec, hint: Any) -> Codec:
+        self.has_checks = True
+        return Output(plain, lambda: Builder(reads_output=True).field(hint, hints.title_of(hint)))
+
+    def _stored_model(self, kind: Any) -> Codec:
+        if self._scope.config is None:
+            adapter_for(kind)
+        hooks = hooks_of(kind) or Hooks({"type": "any"})
+        model = StoredModel(kind, hints.title_of(kind), hooks, self._read_model)
+        codec = self._add_record(kind, model, model.validation)
+        self.needs_validators |= model.derives
+        if hooks.fields:
+            self._aliases.update(declarations.aliases_in(kind))
+        config = {**kind.model_config, "defer_build": False}
+        lengths = {word: config[f"str_{word}"] for word in ("min_length", "max_length") if config.get(f"str_{word}")}
+        declared = {}
+        for name, field in kind.model_fields.items():
+            metadata = [pydantic().Field(**lengths)] if lengths and field.annotation is str else []
+            metadata += field.metadata
+            hint = Annotated[(field.annotation, *metadata)] if metadata else field.annotation
+            declared[name] = hint, dataclasses.field(default_factory=default_of(field) or dataclasses.MISSING)
+        with self._within(model=kind, config=config, in_clear=False, is_validated_later=False):
+            self._add_fields(model, hooks, declared)
+            if config.get("extra") == "allow":
+                model.extra = self.codec(declarations.extra_of(kind))
+        return codec
+
+    def _add_record(self, key: object, record: records.Record, validation: Validation | None) -> Codec:
+        """Returns the codec of a class, whose fields may then contain it."""
+        codec: Codec = record
+        hooks = validation.hooks if validation else None
+        if validation and hooks and hooks.serializes and (hooks.validates or hooks.validated):
+            title = record.kind.__name__
+            place = next((name for name in self._in_clear if name.startswith(f"{title}.")), None)
+            pair = self._pair(record, record.kind, place or f"{title}.{next(iter(hooks.fields), 'root')}")
+            finish = record.with_private if isinstance(record, StoredModel) else lambda value: value
+            codec = Paired(record, pair, validation.whole_site(finish))
+        self._records.append(record)
+        self._known[key] = codec
+        return codec
+
+    def _pair(self, plain: Codec, kind: Any, place: str, *, in_clear: bool = False) -> Pair:
+        is_model = hasattr(kind, "model_fields")
+        # A client's arguments must be valid as input, which has a dataclass's fields by their types.
+        in_clear |= place in self._in_clear or (not is_model and (self._scope.in_clear or self._role is Role.CLIENT))
+        self.needs_validators |= is_model and not in_clear
+        # Pydantic has read the data of its own classes. Within a model, that model's field recognizes what it wrote.
+        is_own = is_model or (hasattr(kind, "__pydantic_validator__") and self._scope.config is None)
+        return Pair(plain, place, in_clear, may_be_bare=is_own or self._reads_output, writes_bare=is_model)
+
+    def _add_fields(self, record: records.Record, hooks: Hooks | None, declared: dict[str, tuple[Any, Any]]) -> None:
+        """`declared` has the annotation and the default of each field."""
+        kind, fields = record.kind, record.fields
+        paired = {*hooks.pairs, *hooks.quoted} if hooks and isinstance(fields, RestoredFields) else set()
+        assigned = declarations.assigned_by_hooks(kind, hooks) if isinstance(fields, RestoredFields) else set()
+        for name, (hint, default) in declared.items():
+            place, excluded = f"{kind.__name__}.{name}", declarations.exclusion(kind, name, hint)
+            if isinstance(fields, ShownFields) and excluded is True:
+                continue
+            is_paired = name in paired or isinstance(record, StoredModel)
+            later = declarations.later_validators(kind, name)
+            codec = self.field(hint, place, default, later=later, is_assigned=name in assigned, is_paired=is_paired)
+            fields.codecs[name] = codec = self._defaulting(codec, default_of(default))
+            if isinstance(fields, RestoredFields) and hooks and name in paired:
+                pair = self._pair(codec, kind, place, in_clear=name not in hooks.pairs)
+                pair.is_nested = name in hooks.serialized_within
+                fields.add_pair(name, codec, pair)
+            elif isinstance(codec, Paired):
+                fields.paired.add(name)
+            # A `TypedDict` does not see the marks within postponed annotations.
+            marks = hints.qualifiers(hint)
+            is_optional = "NotRequired" in marks or ("Required" not in marks and name in getattr(kind, "__optional_keys__", ()))
+            if is_optional or (excluded and (self._reads_output or isinstance(fields, ShownFields))):
+                fields.optional.add(name)
+
+    def _defaulting(self, codec: Codec, default: Callable[[], Any] | None) -> Codec:
+        """Lets a field whose default is a `Counter` or a `defaultdict` remain one."""
+        plain = codec.plain if isinstance(codec, Defaulting) else codec
+        if default is None or not isinstance(plain, Dict) or self._role is Role.SHOWN:
+            return codec
+        return Defaulting(plain, default) if isinstance(default(), (collections.Counter, collections.defaultdict)) else codec
 
     def _alias(self, hint: Any) -> Codec:
         key = self._identity(hint)
@@ -386,23 +419,29 @@ class Builder:
         return self._known[key]
 
     def _container(self, kind: type, arguments: tuple[Any, ...]) -> Codec | None:
+        is_in_model = self._scope.config is not None
         if kind is tuple and arguments and arguments[-1] is not ...:
             return Tuple([self.codec(item) for item in arguments])
-        if kind in _ARRAYS:
+        if kind in ARRAYS:
             # An iterator would be used up by its first check.
             accepted = abc.Collection if kind is abc.Iterable else kind
-            if self._is_exact and self._config is not None and _ARRAYS[kind] is list:
+            if is_in_model and ARRAYS[kind] is list:
                 # A model with a list does not equal one with a tuple.
                 accepted = list
-            return Array(_ARRAYS[kind], self.codec(arguments[0]) if arguments else ANY, accepted)
+            return Array(ARRAYS[kind], self.codec(arguments[0]) if arguments else ANY, accepted)
         if kind is collections.Counter:
             arguments = (*(arguments or [str]), int)
-        if kind not in _DICTS or len(arguments) not in (0, 2):
+        if kind not in DICTS or len(arguments) not in (0, 2):
             return None
         key_hint, item = arguments or (str, Any)
-        if (key := self.codec(key_hint).as_key()) is None:
+        whole = self.codec(key_hint)
+        is_spelled = is_in_model and (isinstance(whole, Tuple) or whole in (FLOAT, SCALARS[bool]))
+        if (key := Spelled(whole) if is_spelled else whole.as_key()) is None:
             raise TypeError(f"unsupported type of keys {key_hint!r}: expected one whose JSON is a string or an integer")
-        return Dict(key, self.codec(item), _DICTS[kind], abc.Mapping if _DICTS[kind] is not kind else dict)
+        codec = Dict(key, self.codec(item), DICTS[kind], abc.Mapping if DICTS[kind] is not kind else dict)
+        if kind is collections.defaultdict:
+            return Defaulting(codec, functools.partial(collections.defaultdict, declarations.factory_of(item)))
+        return codec
 
     def _class(self, hint: Any, kind: type[Any]) -> Codec | None:
         if kind in SCALARS:
@@ -410,131 +449,86 @@ class Builder:
         if issubclass(kind, enum.Enum):
             return Flags(kind) if issubclass(kind, enum.Flag) else Choice(kind)
         if dataclasses.is_dataclass(kind):
-            self.has_classes = True
             use_lists_in(kind)
-            return self._record(ExactDataclass if self._is_exact else Dataclass, hint, kind)
+            return self._record(hint, kind, {field.name: field for field in dataclasses.fields(kind)})
         if is_pydantic_type(kind):
-            return self._model(hint, is_custom=True)
+            return self._pydantic_type(hint)
         if issubclass(kind, dict) and hasattr(kind, "__total__"):
-            return self._record(TypedDict, hint, kind)
+            return self._record(hint, kind, dict.fromkeys(hints.of_class(kind), dataclasses.MISSING))
         if issubclass(kind, tuple) and hasattr(kind, "_fields"):
-            return self._record(NamedTuple, hint, kind)
-        codec = text_codec(kind)
+            defaults: Any = getattr(kind, "_field_defaults", {})
+            return self._record(hint, kind, {name: defaults.get(name, dataclasses.MISSING) for name in kind._fields})
+        codec = text_codec(kind, is_shown=self._role is Role.SHOWN)
         self.has_decimals |= codec is not None and codec.collation == "decimal"
+        self.has_details |= kind in (datetime, time)
         return codec
 
-    def _record(self, form: type[Record], hint: Any, kind: type[Any]) -> Codec:
+    def _record(self, hint: Any, kind: Any, defaults: dict[str, Any]) -> Codec:
         key = self._identity(hint)
         if key in self._known:
             return self._known[key]
-        annotations = hints.of_class(kind, typing.get_args(hint))
-        record = self._known[key] = form(kind, hints.title_of(hint), key)
-        if isinstance(record, Dataclass):
-            record.role = self._role
-            if self._role is Role.INPUT:
-                record.take_input(may_set_derived=self._may_set_derived)
-            self.has_checks |= record.validates
-        if isinstance(record, ExactDataclass):
-            defaults = {field.name: field.default for field in dataclasses.fields(kind)}
-        else:
-            defaults = dict.fromkeys(getattr(kind, "_fields", annotations))
-        outer = self._is_validated_later
-        if isinstance(record, ExactDataclass):
-            self._is_validated_later = hasattr(kind, "__pydantic_validator__")
-        for name, default in defaults.items():
-            annotation = annotations.get(name, Any)
-            record.fields.codecs[name] = self.field(annotation, f"{kind.__name__}.{name}", default)
-            # A `TypedDict` does not see the marks within postponed annotations.
-            marks = hints.qualifiers(annotation)
-            if "NotRequired" in marks or ("Required" not in marks and name in getattr(kind, "__optional_keys__", ())):
-                record.fields.optional.add(name)
-        self._is_validated_later = outer
-        return record
+        types = hints.of_class(kind, typing.get_args(hint))
+        declared = {name: (types.get(name, Any), default) for name, default in defaults.items()}
+        is_dataclass = dataclasses.is_dataclass(kind)
+        hooks = None if issubclass(kind, tuple) else declarations.class_hooks(kind)
+        has_code = hooks is not None or (is_dataclass and records.has_constructor(kind))
+        self.has_checks |= has_code
+        if hooks and hooks.serializes and self._role is Role.SHOWN:
+            return self._pydantic_type(hint, mode="serialization")
+        keys = {name: name for name in declared}
+        validation = Validation(hooks, keys, self._read_model) if hooks else None
+        aliases, fields = self._aliases.get(kind, {}), Fields()
+        if self._is_stored and has_code:
+            fields = RestoredFields(validation or Constructor(kind), keys, {**aliases, **keys})
+        elif self._role is Role.SHOWN and not issubclass(kind, tuple):
+            fields = _shown_fields(kind, declared, validation, has_code=has_code)
+        fields.aliases = aliases
+        record = self._new_record(kind, hints.title_of(hint), key, fields, hooks)
+        codec = self._add_record(key, record, validation if self._is_stored else None)
+        if isinstance(fields, ShownFields):
+            codec = self._known[key] = self._output(record, hint)
+            # The class's serializer writes these.
+            declared.update(dict.fromkeys(fields.serializers, (Any, dataclasses.MISSING)))
+        is_validated_later = hasattr(kind, "__pydantic_validator__") if is_dataclass else self._scope.is_validated_later
+        with self._within(is_validated_later=is_validated_later):
+            self._add_fields(record, hooks, declared)
+        for name in fields.serializers.keys() & fields.codecs.keys() if isinstance(fields, ShownFields) else ():
+            fields.codecs[name] = Deferred(ANY)
+        return codec
+
+    def _new_record(self, kind: Any, title: str, key: object, fields: Fields, hooks: Hooks | None) -> records.Record:
+        if not hasattr(kind, "__dataclass_fields__"):
+            return (records.NamedTuple if issubclass(kind, tuple) else records.TypedDict)(kind, title, key, fields)
+        if not self._is_stored:
+            form = records.InputDataclass if self._role is Role.INPUT else records.ShownDataclass
+            return form(kind, title, key, fields)
+        derives = bool(declarations.assigned_by_hooks(kind, hooks) - {field.name for field in dataclasses.fields(kind)})
+        self.needs_validators |= derives
+        return records.Dataclass(kind, title, key, fields, derives=derives)
 
     def _identity(self, hint: Any) -> object:
         # The arguments need not be hashable, and unions are equal even if their order differs.
-        kind = typing.get_origin(hint) or hint
-        return kind, repr(typing.get_args(hint)), self._checks, self._is_validated_later, repr(self._config)
+        kind, scope = typing.get_origin(hint) or hint, self._scope
+        return kind, repr(typing.get_args(hint)), self._role, scope.is_validated_later, scope.in_clear, repr(scope.config)
 
 
-@functools.lru_cache(maxsize=1024)
-def _bare_field(is_shown: bool, model: Any, name: str) -> Codec:
-    try:
-        with Builder(is_shown=is_shown, role=Role.PART).within(model) as builder:
-            return builder.codec(model.model_fields[name].annotation)
-    except (TypeError, NameError) as error:
-        raise Mismatch(f"expected a value that is read as it is written: {error}") from None
-
-
-def _resolved(hint: Any, model: Any) -> Any:
-    """Returns the type that pydantic takes for a placeholder among the annotations of a model."""
-    if getattr(hint, "_name", None) == "Self":
-        return model
-    if type(hint).__name__ == "PydanticRecursiveRef":
-        nodes = nodes_of(adapter_for(model).core_schema)
-        return next(filter(None, (model_of(node) for node in nodes if node.get("ref") == hint.type_ref)), hint)
-    if not isinstance(hint, TypeVar):
-        return hint
-    if getattr(hint, "has_default", bool)():
-        return getattr(hint, "__default__", hint)
-    return typing.Union[hint.__constraints__] if hint.__constraints__ else hint.__bound__ or hint
-
-
-def _atom(hint: Any, config: Any, *, is_custom: bool) -> Codec:
-    """With `is_custom`, the hint itself tells pydantic how to make its values, which nothing else can."""
-    adapter = adapter_for(hint, config)
-    schema = adapter.core_schema
-    # Such as `FutureDate`, whose constraint holds only for input.
-    if moment := {"date": date, "datetime": datetime}.get(schema["type"]):
-        return Builder().codec(moment)
-    nodes = list(nodes_of(schema))
-    has_class = schema["type"] == "is-instance" or any(node["type"] in ("model", "dataclass") for node in nodes)
-    # Pydantic makes some types, such as an IP address, by calling them.
-    if has_class or (not is_custom and any(own_function(node) not in (None, hint) for node in nodes)):
-        raise TypeError(f'unsupported type {hint!r} under validate="input": expected {_SUPPORTED}')
-    return Atom(hints.title_of(hint), adapter)
-
-
-def _extra_of(model: type) -> Any:
-    """Returns the type of a model's further fields, which it may declare as `__pydantic_extra__: dict[str, int]`."""
-    for base in model.__mro__[:-2]:
-        hint = getattr(base, "__annotations__", {}).get("__pydantic_extra__")
-        if hint is not None and not base.__module__.startswith("pydantic."):
-            return hints.evaluate(hint, base.__module__)
-    return dict[str, Any]
-
-
-def _chooses(item: object) -> bool:
-    """Returns whether an item of `Annotated` tells pydantic how to choose the member of a union."""
-    has_mode = any(hasattr(part, "union_mode") for part in getattr(item, "metadata", ()))
-    return has_mode or bool(getattr(item, "discriminator", None))
-
-
-def _has_class(hint: Any) -> bool:
-    kind = typing.get_origin(hint) or hint
-    return dataclasses.is_dataclass(kind) or is_pydantic_type(kind) or any(map(_has_class, typing.get_args(hint)))
-
-
-def _outline(hint: Any, depth: int) -> Any:
-    """Returns a type with `depth` levels of parts, but not their checks, which their own codecs have applied."""
-    hint = hints.unalias(hint)
-    kind, arguments = typing.get_origin(hint) or hint, typing.get_args(hint)
-    if kind is Annotated or hints.qualifiers(hint):
-        return _outline(arguments[0], depth)
-    if hasattr(hint, "__supertype__"):
-        return _outline(hint.__supertype__, depth)
-    if kind in hints.UNIONS:
-        return typing.Union[tuple(_outline(argument, depth) for argument in arguments)]
-    if not isinstance(kind, type):
-        return hint
-    if issubclass(kind, tuple) and hasattr(kind, "_fields"):
-        return Any
-    container: Any = dict if hasattr(kind, "__total__") else _ARRAYS.get(kind) or _DICTS.get(kind)
-    if container and arguments and depth and not hasattr(kind, "__total__"):
-        return container[tuple(_outline(argument, depth - 1) for argument in arguments)]
-    return container or hint
+def _shown_fields(
+    kind: Any, declared: dict[str, tuple[Any, Any]], validation: Validation | None, *, has_code: bool
+) -> Fields:
+    fields = ShownFields()
+    for name, (hint, _) in declared.items():
+        if excluded := declarations.exclusion(kind, name, hint):
+            has_code = True
+            if excluded is not True:
+                fields.conditions[name] = excluded
+        if validation and name in validation.hooks.serialized and excluded is not True:
+            fields.serializers[name] = functools.partial(validation.show, name=name)
+        hint = declarations.without_options(hint)
+        if name in fields.serializers or declarations.hooks_in(hint, list(declarations.metadata_in(hint))):
+            fields.serialized.add(name)
+    return fields if has_code or fields.serialized else Fields()
 
 
 def codec_for(hint: Any) -> Codec:
-    """Returns the codec of an annotation, or raises `TypeError`."""
-    return Builder().codec(hint)
+    """Returns the codec with which the values of an annotation are stored, or raises `TypeError`."""
+    return Builder().field(hint, hints.title_of(hint))

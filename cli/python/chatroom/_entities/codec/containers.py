@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import collections
 import itertools
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
-from ..wire import Mismatch, expected
-from .base import Codec, Convert, Schema, Schemas, Unknown
-from .items import listed
-from .scalars import STRING
+from ..wire import Mismatch, expected, loads, spell
+from .base import Codec, Convert, Schema, Schemas, Unknown, Wrapper
+from .scalars import SCALARS, STRING
 
 
 def each(converters: Iterable[Convert], items: Iterable[Any], unknown: Unknown) -> list[Any]:
@@ -36,7 +35,7 @@ class Array(Codec):
     def decode(self, data: Any, unknown: Unknown) -> Any:
         if type(data) is not list:
             raise expected(self.name, data)
-        items = self._item.decode_all(data) or each(itertools.repeat(self._item.decode), data, unknown)
+        items = data and (self._item.decode_all(data) or each(itertools.repeat(self._item.decode), data, unknown))
         try:
             return self._kind(items)
         except TypeError:
@@ -49,8 +48,9 @@ class Array(Codec):
             raise expected(f"a {self._accepted.__name__}", value)
         if self._kind is collections.deque and value.maxlen is not None:
             raise expected("a deque without `maxlen`, which would not be stored", value)
-        items = listed(value)
-        items = self._item.encode_all(items, unknown) or each(itertools.repeat(self._item.encode), items, unknown)
+        items = list(value)
+        if items:
+            items = self._item.encode_all(items, unknown) or each(itertools.repeat(self._item.encode), items, unknown)
         return in_order(items) if self._kind in (set, frozenset) or isinstance(value, (set, frozenset)) else items
 
     def schema(self, schemas: Schemas) -> Schema:
@@ -126,3 +126,64 @@ class Dict(Codec):
     def schema(self, schemas: Schemas) -> Schema:
         schema = {"type": "object", "additionalProperties": self._item.schema(schemas)}
         return schema if self._key is STRING else {**schema, "propertyNames": self._key.schema(schemas)}
+
+
+class Spelled(Wrapper):
+    """A key that is no string, such as a tuple, as the text of its JSON."""
+
+    def decode(self, data: Any, unknown: Unknown) -> Any:
+        return self.plain.decode(loads(data, ""), unknown)
+
+    def encode(self, value: Any, unknown: Unknown) -> Any:
+        return spell(self.plain.encode(value, unknown))
+
+
+class Defaulting(Wrapper):
+    """A mapping that has a value for missing keys. JSON can't say which, so it is read as what `make` returns."""
+
+    def __init__(self, plain: Codec, make: Callable[[], Any]) -> None:
+        super().__init__(plain)
+        self._make = make
+
+    def decode(self, data: Any, unknown: Unknown) -> Any:
+        value = self._make()
+        value.clear()
+        dict.update(value, self.plain.decode(data, unknown))
+        return value
+
+    def encode(self, value: Any, unknown: Unknown) -> Any:
+        if factory := getattr(value, "default_factory", None):
+            usual = getattr(self._make(), "default_factory", int)
+            if factory is not usual and not (usual and factory() == usual()):
+                raise expected("the `default_factory` of the field's default, since no other would be stored", factory)
+        return self.plain.encode(value, unknown)
+
+
+class Json(Codec):
+    """Plain JSON data, which is read back as it was written."""
+
+    name = "None, a bool, a number, a string, a list or a dict"
+
+    def __init__(self) -> None:
+        self._codecs = {**SCALARS, list: Array(list, self), dict: Dict(STRING, self)}
+
+    def decode(self, data: Any, unknown: Unknown) -> Any:
+        return self._codec(data).decode(data, unknown)
+
+    def encode(self, value: Any, unknown: Unknown) -> Any:
+        return self._codec(value).encode(value, unknown)
+
+    def schema(self, schemas: Schemas) -> Schema:
+        return {}
+
+    def as_key(self) -> Codec:
+        return STRING
+
+    def _codec(self, value: Any) -> Codec:
+        for kind in type(value).__mro__:
+            if kind in self._codecs:
+                return self._codecs[kind]
+        raise expected(self.name, value)
+
+
+ANY = Json()

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import importlib
 from collections.abc import Callable, Iterator
-from typing import Any, NamedTuple
+from typing import Any
 
 Node = dict[str, Any]
 
@@ -13,7 +14,10 @@ _CHILDREN = (
     "schema", "items_schema", "keys_schema", "values_schema", "extras_schema", "choices", "steps", "fields",
     "definitions", "lax_schema", "strict_schema", "json_schema", "python_schema", "arguments_schema",
 )
-_VALIDATING = ("post_init", "custom_init", "to_lower", "to_upper", "strip_whitespace")
+_TABLES = ("model-fields", "dataclass-args", "typed-dict")
+_CASES = ("to_lower", "to_upper", "strip_whitespace")
+# The words of a node, or of its configuration, by which validation changes a value that has the right type.
+NORMALIZING = ("post_init", "custom_init", *_CASES, *(f"str_{word}" for word in _CASES))
 
 
 def core() -> Any:
@@ -65,10 +69,6 @@ def rebuilding(classes: list[Any]) -> Iterator[None]:
             kind.__pydantic_complete__ = True
 
 
-def has_models(schema: Node) -> bool:
-    return any(node["type"] in ("model", "definition-ref") for node in nodes_of(schema))
-
-
 def is_decimal(node: Node) -> bool:
     """Pydantic 2.0 has no node for decimals, and a `PlainValidator` leaves one only for the serializer."""
     written = node.get("serialization", {}).get("schema", {})
@@ -81,12 +81,15 @@ def own_function(node: Node) -> Any:
     if isinstance(function, dict):
         function = function["function"]
     module = getattr(getattr(function, "func", function), "__module__", None) or ""
-    return None if module.startswith("pydantic.") else function
+    # The decorators of pydantic 1 wrap the application's function in one of that module.
+    return None if module.startswith("pydantic.") and not module.endswith("_decorators_v1") else function
 
 
 def validates(node: Node) -> bool:
-    config = node.get("config", {})
-    return bool(own_function(node)) or any(node.get(word) or config.get(f"str_{word}") for word in _VALIDATING)
+    """A model with private attributes has a `model_post_init` of pydantic's own."""
+    if node["type"] == "model" and node["cls"].model_post_init.__module__.startswith("pydantic."):
+        node = {**node, "post_init": None}
+    return bool(own_function(node)) or any(node.get(word) or node.get("config", {}).get(word) for word in NORMALIZING)
 
 
 def model_of(node: Node) -> Any:
@@ -104,77 +107,62 @@ def serializes(node: Node) -> bool:
     return bool(own_function(node.get("serialization", {})))
 
 
-class Hooks(NamedTuple):
-    """The application's code in one model."""
+class Hooks:
+    """The application's code in a class, apart from that of the models in it. Without `is_class`, it has no fields."""
 
-    # The fields that have validators of their own, and those that a serializer writes.
-    validated: set[str]
-    serialized: set[str]
-    # Whether the model as a whole has a validator or a hook, and a serializer.
-    validates: bool
-    serializes: bool
+    def __init__(self, schema: Node, *, is_class: bool = True) -> None:
+        self.definitions: list[Node] = schema.get("definitions", [])
+        self._named = {node["ref"]: node for node in nodes_of(schema) if "ref" in node}
+        root = schema["schema"] if schema["type"] == "definitions" else schema
+        self.root = inner = self._resolve(root) if is_class else root
+        # The nodes of the class and of its own validators, from the outside in.
+        self.around: list[Node] = []
+        while is_class and inner["type"] not in _TABLES and "schema" in inner:
+            self.around.append(inner)
+            inner = self._resolve(inner["schema"])
+            if self.around[-1].get("root_model"):
+                break
+        self.inner = inner
+        is_table = is_class and inner["type"] in _TABLES and not any(node.get("root_model") for node in self.around)
+        fields = inner["fields"] if is_table else {}
+        self.fields: dict[str, Node] = fields if isinstance(fields, dict) else {field["name"]: field for field in fields}
+        # Pydantic has always written a model together with the dataclasses and the `TypedDict`s in it.
+        self._is_model = any(node["type"] == "model" for node in self.around)
+        whole = [*self.around, *([inner] if is_table else self._own_nodes(inner, is_deep=self._is_model))]
+        # Whether the class as a whole has a validator or a hook, and a serializer.
+        self.validates = any(map(validates, whole))
+        self.serializes = any(map(serializes, whole))
+        # Whether it may take a field from data that lacks the field's key.
+        paths = (field.get("validation_alias", "") for field in self.fields.values())
+        self.parses = any(not isinstance(path, str) for path in paths) or any(
+            node.get("custom_init") or (own_function(node) and node["type"] != "function-after") for node in self.around
+        )
+        # The fields that have validators of their own, those that a serializer writes, and those that hold JSON text.
+        self.validated = self._fields_with(validates)
+        self.serialized = self._fields_with(serializes)
+        self.serialized_within = self.serialized - self._fields_with(serializes, is_shallow=True)
+        self.quoted = self._fields_with(lambda node: node["type"] == "json")
 
     @property
     def pairs(self) -> set[str]:
         """The fields that a serializer may encrypt, since a validator may decrypt them."""
         return self.serialized if self.validates else self.serialized & self.validated
 
+    def with_fields(self, fields: dict[str, Node]) -> Node:
+        """Returns the table of fields with others in their place."""
+        if not self.fields:
+            return self.inner
+        table = {word: item for word, item in self.inner.items() if word != "ref"}
+        return {**table, "fields": fields if isinstance(table["fields"], dict) else list(fields.values())}
 
-NO_HOOKS = Hooks(set(), set(), False, False)
+    def _resolve(self, node: Node) -> Node:
+        return self._named.get(node.get("schema_ref"), node)
 
+    def _fields_with(self, test: Callable[[Node], bool], *, is_shallow: bool = False) -> set[str]:
+        is_deep = self._is_model and not is_shallow
+        return {name for name, field in self.fields.items() if any(map(test, self._own_nodes(field, is_deep=is_deep)))}
 
-class UserCode:
-    """Where the code is in a schema. Nodes are known by their `id`."""
-
-    def __init__(self, schema: Node) -> None:
-        nodes = list(nodes_of(schema))
-        self._definitions = {node["ref"]: node for node in nodes if "ref" in node}
-        self.models: dict[type, Hooks] = {}
-        # The model of each table of fields, and the model and the field of each node that a serializer covers.
-        self.tables: dict[int, type] = {}
-        self.places: dict[int, tuple[type, str]] = {}
-        # The validators that may undo a serializer.
-        self.parsers: set[int] = set()
-        for node in nodes:
-            if node["type"] == "model":
-                self._add_model(node)
-        for node in nodes:
-            if node["type"] == "function-wrap" and self.models.get(model_of(node), NO_HOOKS).serialized:
-                self.parsers.add(id(node))
-        outside = [node for node in self._own_nodes(schema) if not model_of(node)]
-        if any(map(serializes, outside)):
-            self.parsers.update(map(id, outside))
-
-    def pairs(self) -> list[str]:
-        return sorted(f"{kind.__name__}.{name}" for kind, hooks in self.models.items() for name in hooks.pairs)
-
-    def _add_model(self, model: Node) -> None:
-        kind, table, around = model["cls"], model["schema"], []
-        decorators = kind.__pydantic_decorators__
-        if model.get("root_model"):
-            fields = {"root": table}
-        else:
-            while table["type"] != "model-fields" and "schema" in table:
-                around.append(table)
-                table = table["schema"]
-            fields = table.get("fields", {})
-            self.tables[id(table)] = kind
-        post_init = getattr(getattr(kind, "model_post_init", None), "__module__", "pydantic.")
-        has_hook = model.get("custom_init") or not post_init.startswith("pydantic.")
-        is_validated = bool(has_hook or decorators.model_validators or decorators.root_validators)
-        hooks = self.models[kind] = Hooks(set(), set(), is_validated, bool(decorators.model_serializers))
-        for name, field in fields.items():
-            nodes = list(self._own_nodes(field))
-            own = [node for node in nodes if not model_of(node)]
-            if any(map(own_function, own)) or any(node.get("post_init") for node in own):
-                hooks.validated.add(name)
-            if hooks.serializes or any(map(serializes, nodes)):
-                hooks.serialized.add(name)
-                self.places.update(dict.fromkeys(map(id, own), (kind, name)))
-                self.parsers.update(map(id, (*own, *around)))
-
-    def _own_nodes(self, field: Node) -> Iterator[Node]:
-        """Yields the nodes of a field, but only the outermost node of each model in it."""
+    def _own_nodes(self, field: Node, *, is_deep: bool) -> Iterator[Node]:
         pending, seen = [field], set()
 
         def add(child: Node) -> Node:
@@ -184,8 +172,25 @@ class UserCode:
         for node in pending:
             if id(node) not in seen:
                 seen.add(id(node))
+                if kind := model_of(node):
+                    # A field's serializer may be on the node of its model.
+                    if node.get("serialization") and node["serialization"] != _serializer_of(kind):
+                        yield {"type": "any", "serialization": node["serialization"]}
+                    continue
                 yield node
-                if definition := self._definitions.get(node.get("schema_ref")):
+                if definition := self._named.get(node.get("schema_ref")):
                     add(definition)
-                elif not model_of(node):
-                    map_children({**node, "definitions": []}, add)
+                elif is_deep or node["type"] not in ("dataclass", "typed-dict"):
+                    map_children(node, add)
+
+
+def _serializer_of(model: Any) -> Any:
+    nodes = nodes_of(model.__pydantic_core_schema__) if complete(model) else ()
+    return next((node["serialization"] for node in nodes if model_of(node) is model and "serialization" in node), None)
+
+
+@functools.lru_cache(maxsize=1024)
+def hooks_of(kind: Any) -> Hooks | None:
+    """Returns the code of a model or of a dataclass of pydantic. Other classes have no schema of their own."""
+    complete(kind)
+    return Hooks(kind.__pydantic_core_schema__) if vars(kind).get("__pydantic_complete__") else None

@@ -9,48 +9,42 @@ from typing import Any
 
 from ..wire import Mismatch
 from .core_schemas import Node, classes_of, complete, core, map_children, nodes_of, rebuilding
-from .items import Items, listed
-from .parts import layout_of
-from .scalars import SCALARS
 
 # In the metadata of a node that was changed. Schemas share and copy their nodes.
 _LISTED = "chatroom_iterable"
-# Other iterators, such as `BytesIO`, may be values that have a serializer.
-_LAZY_MODULES = ("builtins", "itertools", "pydantic_core._pydantic_core")
 _REBUILT: weakref.WeakSet[type] = weakref.WeakSet()
 
 
-def is_iterable(node: Node) -> bool:
+def _is_iterable(node: Node) -> bool:
     return node["type"] == "generator" or _LISTED in (node.get("metadata") or ())
 
 
-def has_iterables(schema: Node) -> bool:
-    return any(map(is_iterable, nodes_of(schema)))
+def _has_iterables(schema: Node) -> bool:
+    return any(map(_is_iterable, nodes_of(schema)))
 
 
-def making_items(original: Node) -> Node:
-    """Returns the schema for a validator, in which an `Iterable` accepts what pydantic's does, and makes `Items`."""
-    node = map_children(original, making_items)
+def _making_lists(original: Node) -> Node:
+    """Returns the schema for a validator, in which an `Iterable` accepts what pydantic's does, and makes a list."""
+    node = map_children(original, _making_lists)
     schemas = core().core_schema
     before = schemas.no_info_before_validator_function
-    if is_iterable(node):
+    if _is_iterable(node):
         reference = node.pop("ref", None)
         # A union then prefers a member that takes a string or a mapping as it is.
         python = schemas.lax_or_strict_schema(before(_as_list, node), before(_as_list_if_collection, node), strict=False)
-        either = schemas.json_or_python_schema(node, python)
-        return dict(schemas.no_info_after_validator_function(Items, either, ref=reference))
-    if node["type"] == "union" and any(is_iterable(it) or it["type"] == "definition-ref" for it in nodes_of(original)):
+        return dict(schemas.json_or_python_schema(node, python, ref=reference))
+    if node["type"] == "union" and any(_is_iterable(it) or it["type"] == "definition-ref" for it in nodes_of(original)):
         reference = node.pop("ref", None)
         # An error's path would otherwise name all these validators. The first versions of pydantic have no labels.
         if "mode" in schemas.UnionSchema.__annotations__:
             members = zip(original["choices"], node["choices"])
-            node["choices"] = [(new, "iterable") if type(old) is dict and is_iterable(old) else new for old, new in members]
+            node["choices"] = [(new, "iterable") if type(old) is dict and _is_iterable(old) else new for old, new in members]
         return dict(schemas.json_or_python_schema(node, before(_read_once, node), ref=reference))
     return node
 
 
 def _as_list(value: Any) -> Any:
-    return listed(value) if isinstance(value, Iterable) else value
+    return list(value) if isinstance(value, Iterable) else value
 
 
 def _as_list_if_collection(value: Any) -> Any:
@@ -59,8 +53,8 @@ def _as_list_if_collection(value: Any) -> Any:
 
 def _read_once(given: Any) -> Any:
     """Returns the input of a union with lists in place of its iterators, which the first member would use up."""
-    if isinstance(given, Iterator) and not isinstance(given, (list, io.IOBase)):
-        return [_read_once(item) for item in listed(given)]
+    if isinstance(given, Iterator) and not isinstance(given, io.IOBase):
+        return [_read_once(item) for item in given]
     if type(given) is dict:
         return {key: _read_once(item) for key, item in given.items()}
     return type(given)(map(_read_once, given)) if type(given) in (list, tuple) else given
@@ -68,7 +62,7 @@ def _read_once(given: Any) -> Any:
 
 def use_lists(adapter: Any) -> None:
     """Changes a `TypeAdapter`, and the classes within it, since the application calls their constructors too."""
-    if has_iterables(schema := adapter.core_schema):
+    if _has_iterables(schema := adapter.core_schema):
         for kind in classes_of(schema):
             complete(kind)
             use_lists_in(kind)
@@ -79,7 +73,7 @@ def use_lists_in(kind: Any) -> None:
     """Changes a class, if pydantic validates it."""
     if vars(kind).get("__pydantic_complete__") and kind not in _REBUILT:
         _REBUILT.add(kind)
-        if has_iterables(schema := kind.__pydantic_core_schema__):
+        if _has_iterables(schema := kind.__pydantic_core_schema__):
             kind.__pydantic_validator__, kind.__pydantic_serializer__ = _compile(schema)
 
 
@@ -90,31 +84,11 @@ def _compile(schema: Node) -> tuple[Any, Any]:
             node.update(type="list", strict=False, metadata={**(node.get("metadata") or {}), _LISTED: True})
     config = next((node["config"] for node in nodes if "config" in node and "cls" in node), None)
     with rebuilding(classes_of(schema)):
-        return core().SchemaValidator(making_items(schema), config), core().SchemaSerializer(schema, config)
+        return core().SchemaValidator(_making_lists(schema), config), core().SchemaSerializer(schema, config)
 
 
-def drain(part: Any, seen: dict[int, object] | None = None) -> Any:
-    """Replaces the iterators that were assigned within a value by lists, in place, and returns the value."""
-    if type(part) in SCALARS:
-        return part
-    # An excluded field of a result may lead back to its parent. An entry holds its part, so that no id is reused.
-    seen = {} if seen is None else seen
-    if id(part) in seen:
-        return part
-    if not isinstance(part, (tuple, Iterator)):
-        seen[id(part)] = part
-    if layout := layout_of(type(part)):
-        for name in layout.keys:
-            if (new := drain(old := getattr(part, name, None), seen)) is not old:
-                object.__setattr__(part, name, new)
-    elif isinstance(part, (dict, list)):
-        for key, old in part.items() if isinstance(part, dict) else enumerate(listed(part)):
-            if (new := drain(old, seen)) is not old:
-                part[key] = new
-    elif type(part) is tuple:
-        return tuple(drain(item, seen) for item in part)
-    elif isinstance(part, Iterator) and type(part).__module__ in _LAZY_MODULES:
-        if getattr(part, "index", 0):
-            raise Mismatch("expected a list, got pydantic's iterator, which has been read: call `list` on it first")
-        return Items(drain(item, seen) for item in listed(part))
-    return part
+def listed(name: str, items: Any) -> list[Any]:
+    """Returns the items of a field that another validator has made, such as the application's own `TypeAdapter`."""
+    if items.index:
+        raise Mismatch("expected a list, got pydantic's iterator, which has been read: call `list` on it first", f".{name}")
+    return list(items)

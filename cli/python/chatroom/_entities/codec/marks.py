@@ -1,13 +1,19 @@
-"""Per-field metadata for typed readers, encoded as spaces between the key and the colon: `{"city" :null}`.
+"""What stored JSON says about its values beyond their annotations.
 
-An extra field would be visible to HTTP callers and `upgrade`, and older workers would either reject it or write it back
-when it is stale. Other JSON parsers ignore spaces, and no common formatter puts them only before the colon.
+A *tag*, such as `["$as", {"Decimal": "1.5"}]`, says how to read data that could be read in two ways. It is an array, so
+that a reader which does not know it fails.
+
+A *mark* is a number of spaces between a key and its colon: `{"city" :null}`. Other parsers ignore them, so they reach
+neither HTTP callers nor an `upgrade`, and an export spells them out. No value that this code writes depends on a mark.
+`UNSET` keeps a model's `model_fields_set`. The others say which fields of older data are in clear, and keep a worker of
+0.1.6 from validating a value again.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Collection
+from contextvars import ContextVar
 from json.encoder import encode_basestring
 from typing import Any, ClassVar
 
@@ -16,9 +22,9 @@ from ..protocol import MAX_PAYLOAD
 
 # The marks are bits of the number of spaces. The field is not among pydantic's `model_fields_set`.
 UNSET = 1
-# Validation would change the field, so the reader takes it as it is.
+# The field is stored by its type, and no validator may change it.
 VERBATIM = 2
-# On the first key of a whole state, item, list of arguments or result: `validate="input"` has written it.
+# On the first key of a whole state, item, list of arguments or result: that holds for all fields.
 EXACT = 4
 # The data is the field's serializer's. The reader parses it, and skips the validators that run after that.
 PARSED = 8
@@ -26,6 +32,25 @@ PARSED = 8
 _COLON = re.compile(r'"(\s*:\s?)')
 _MARKS = {" " * marks + ":": marks for marks in range(1, 2 * PARSED)}
 _NESTED = frozenset([list, dict])
+_TAG = "$as"
+
+# Whether the value that is being read has the mark `EXACT`.
+IS_EXACT = ContextVar("chatroom.is_exact", default=False)
+
+
+def tagged(label: str, data: Any) -> list[Any]:
+    return [_TAG, {label: data}]
+
+
+def is_tagged(data: Any) -> bool:
+    return type(data) is list and len(data) == 2 and data[0] == _TAG and type(data[1]) is dict and len(data[1]) == 1
+
+
+def untag(data: Any, labels: Collection[str]) -> tuple[str | None, Any]:
+    """Returns the label and the content of a tag that has one of these labels, or else None and the data."""
+    if is_tagged(data) and (label := next(iter(data[1]))) in labels:
+        return label, data[1][label]
+    return None, data
 
 
 class Key(str):
@@ -50,11 +75,6 @@ def marked(name: str, marks: int, item: Any) -> str:
     return key
 
 
-def renewed(key: str, item: Any) -> str:
-    """Returns a key whose marks hold for this data."""
-    return marked(key, 0, item) if type(key) is Key else key
-
-
 def has(key: str, mark: int) -> bool:
     return type(key) is Key and bool(key.marks & mark)
 
@@ -70,15 +90,15 @@ def unset_keys(data: dict[str, Any]) -> list[str]:
     return [key for key, item in data.items() if type(key) is Key and key.marks & UNSET and key.item == item]
 
 
-def first_object(data: Any) -> dict[str, Any] | None:
+def _first_object(data: Any) -> dict[str, Any] | None:
     if type(data) is list:
-        return next(filter(None, map(first_object, data)), None)
+        return next(filter(None, map(_first_object, data)), None)
     return data if type(data) is dict else None
 
 
 def make_exact(data: Any) -> Any:
     """Marks the first key of new data, in place."""
-    if first := first_object(data):
+    if first := _first_object(data):
         (key, item), *rest = first.items()
         first.clear()
         first[marked(key, EXACT, item)] = item
@@ -86,10 +106,10 @@ def make_exact(data: Any) -> Any:
     return data
 
 
-def take_exact(data: Any) -> bool | None:
-    """Returns whether data is exact, or None if it has no key to say so. The mark is removed, since keys may move."""
-    if not (first := first_object(data)):
-        return None
+def take_exact(data: Any) -> bool:
+    """Returns whether data is exact. The mark is removed, since keys may move."""
+    if not (Key.exists and (first := _first_object(data))):
+        return False
     if type(key := next(iter(first))) is not Key or not key.marks & EXACT:
         return False
     key.marks &= ~EXACT

@@ -1,70 +1,61 @@
-"""Types that pydantic reads and writes: input, output, and what the default mode stores.
-
-Most values of plain models need neither `ModelReader` nor `ModelWriter`, and `plain` converts them.
-"""
+"""Input and output of the types that pydantic reads and writes itself."""
 
 from __future__ import annotations
 
 import functools
 from collections.abc import Callable, Collection
+from contextvars import ContextVar
 from typing import Any, Literal, get_args, get_origin
 
 from ..hints import title_of
-from ..wire import expected
-from . import changes, history, iterables, plain, received, trust
-from .adapters import adapter_for, checking, schema_of
-from .base import REFERENCE, Codec, Extra, Role, Schema, Schemas, Unknown
-from .items import validating
-from .model_reader import Bare, ModelReader
-from .model_writer import ModelWriter
-from .parts import difference, layout_of, parts_of, rewrite
+from ..wire import expected, spell
+from . import marks
+from .adapters import adapter_for, checking, dump, pydantic, schema_of
+from .base import REFERENCE, Codec, Extra, Schema, Schemas, Unknown, Wrapper
+from .core_schemas import is_decimal, nodes_of
+from .parts import layout_of, parts_of, rewrite
+from .scalars import Number
+
+_UNORDERED = ("set", "frozenset", "any")
+_RENAMING = frozenset(["validation_alias", "serialization_alias", "serialization"])
+_WANTS_MARKS = ContextVar("chatroom.wants_marks", default=True)
+
+
+def for_anyone(codec: Codec, value: Any) -> Any:
+    """Returns output for a reader that knows no marks, which is quicker to write."""
+    token = _WANTS_MARKS.set(False)
+    try:
+        return codec.encode(value, None)
+    finally:
+        _WANTS_MARKS.reset(token)
 
 
 class Model(Codec):
-    def __init__(self, hint: Any, config: Any, role: Role, bare: Bare, exact: Callable[[], Codec]) -> None:
-        self._hint = hint
-        self._role = role
-        self._is_input = role is Role.INPUT
-        self._adapter = adapter_for(hint, config)
+    """`mode` says whether its schema describes what validators take, or what serializers write."""
+
+    def __init__(self, hint: Any, mode: str = "validation") -> None:
+        self._hint, self._mode = hint, mode
+        self._adapter = adapter_for(hint)
         self._layout: Any = layout_of(hint) if isinstance(hint, type) else None
         self.name = f"a valid {title_of(hint)}"
-        self._reader = ModelReader(self.name, self._adapter, bare, exact)
-        self._is_plain = self._reader.validators.is_plain
-        self.has_decimals = self._reader.validators.has_decimals
-        self._pairs = self._reader.validators.code.pairs()
-        writer = ModelWriter(self.name, hint, self._adapter, self._reader, bare)
-        self._write = {Role.SHOWN: writer.show, Role.UNCHECKED: writer.output}.get(role, writer.write)
-        if self._reader.validators.has_validators and role not in (Role.INPUT, Role.UNCHECKED):
-            for kind in self._reader.validators.code.models:
-                history.watch(kind)
-
-    @functools.cached_property
-    def _plain(self) -> plain.Converter | None:
-        if not (self._is_plain and self._layout):
-            return None
-        return plain.converter_for(self._adapter.core_schema, is_input=self._is_input)
-
-    def classes(self) -> list[type]:
-        """Returns the models and dataclasses within the type."""
-        return self._reader.validators.classes
-
-    def validated(self) -> list[type]:
-        """Returns the models within the type that have validators."""
-        return [kind for kind, hooks in self._reader.validators.code.models.items() if hooks.validates or hooks.validated]
+        nodes = list(nodes_of(self._adapter.core_schema))
+        self.has_decimals = any(map(is_decimal, nodes))
+        # Whether its output has no set to sort, and no key to rename.
+        self._is_plain = not any(node["type"] in _UNORDERED or not _RENAMING.isdisjoint(node) for node in nodes)
 
     def tags(self) -> dict[str, Collection[Any]]:
         hints = {name: field.annotation for name, field in getattr(self._hint, "model_fields", {}).items()}
         return {self._layout.keys[name]: get_args(hint) for name, hint in hints.items() if get_origin(hint) is Literal}
 
     def decode(self, data: Any, unknown: Unknown) -> Any:
-        value = _attempt(self._plain.read, data) if self._plain else None
-        return self._decode(data, unknown) if value is None else value
-
-    def _decode(self, data: Any, unknown: Unknown) -> Any:
-        read = self._reader.read_input if self._is_input else self._reader.read
-        value = validating(read, data, is_open=unknown is not None)
-        if self._reader.validators.has_validators:
-            received.note_read(self._hint, history.as_validated(value))
+        text = marks.spell(data) if marks.Key.exists else spell(data)
+        with checking(self.name):
+            value = self._validate(text, is_open=unknown is not None)
+            # Pydantic would make a float of a number first.
+            if self.has_decimals and (exact := rewrite(value, data, _keep_digits, leaf=Number)) != data:
+                value = self._validate(spell(exact), is_open=unknown is not None)
+        if " :" in text:
+            rewrite(value, data, _unset_defaults)
 
         def keep_unknown(part: Any, data: Any) -> Any:
             layout = layout_of(type(part))
@@ -83,23 +74,21 @@ class Model(Codec):
             rewrite(value, data, keep_unknown)
         return value
 
+    def _validate(self, text: str, *, is_open: bool) -> Any:
+        try:
+            return self._adapter.validate_json(text)
+        except pydantic().ValidationError as error:
+            if not is_open or all(each["type"] != "extra_forbidden" for each in error.errors()):
+                raise
+        # The sender has added a field to a model that forbids further ones. This needs pydantic 2.12.
+        return self._adapter.validate_json(text, extra="ignore")
+
     def encode(self, value: Any, unknown: Unknown) -> Any:
         # A subclass would lose its type and its own fields.
         if self._layout and type(value) is not self._hint:
             raise expected(f"an instance of {title_of(self._hint)}", value)
-        data = _attempt(self._plain.write, value) if self._plain else None
-        if data is not None:
-            return self._with_unknown(value, data, unknown) if unknown else data
-        # A writer reads the value more than once.
         with checking(self.name):
-            value = iterables.drain(value)
-        if self._role is Role.STORED:
-            return trust.run(trust.WRITTEN, changes.settled, self._encode, self._decode, value, unknown, self._pairs)
-        return trust.run(trust.WRITTEN, self._encode, value, unknown)
-
-    def _encode(self, value: Any, unknown: Unknown) -> Any:
-        data = self._write(value)
-        return self._with_unknown(value, data, unknown) if unknown else data
+            return dump(self._adapter.serializer, value, is_output=True, is_final=self._is_plain and not _WANTS_MARKS.get())
 
     def schema(self, schemas: Schemas) -> Schema:
         def renamed(part: Any) -> Any:
@@ -113,28 +102,60 @@ class Model(Codec):
                 return schemas.refer((self._hint, title), title, lambda: renamed(definitions[title]))["$ref"]
             return part
 
-        schema = schema_of(self._adapter)
+        schema = schema_of(self._adapter, self._mode)
         definitions = schema.pop("$defs", {})
         if "properties" in schema:
             return schemas.refer(self._hint, title_of(self._hint), lambda: renamed(schema))
         return dict(renamed(schema))
 
-    def _with_unknown(self, value: Any, data: Any, unknown: dict[int, tuple[object, Extra]]) -> Any:
-        def add(part: Any, data: Any) -> Any:
-            if id(part) not in unknown or type(data) is not dict:
-                return data
-            return {**{key: item for key, item in unknown[id(part)][1].items() if key not in data}, **data}
 
-        whole = rewrite(value, data, add)
-        # A validator may take a former field for its successor, whose changes it would then undo.
-        if whole == data or difference(self._reader.read(data), self._reader.read(whole, is_open=True)):
-            return data
-        return whole
+class Output(Wrapper):
+    """Output that serializers may have changed. A typed client reads it like stored data, with what `reader` makes."""
+
+    def __init__(self, plain: Codec, reader: Callable[[], Codec]) -> None:
+        super().__init__(plain)
+        self._reader = functools.cache(reader)
+        self.collation = None
+
+    def decode(self, data: Any, unknown: Unknown) -> Any:
+        try:
+            reader = self._reader()
+        except TypeError:
+            # A type that can't be stored may still be valid as input.
+            reader = self.plain
+        return reader.decode(data, unknown)
 
 
-def _attempt(convert: plain.Function, subject: Any) -> Any:
-    """Returns None if a converter of plain models declines."""
-    try:
-        return convert(subject)
-    except Exception:  # noqa: BLE001 (the general way decides whether that is an error)
-        return None
+def _keep_digits(part: Any, data: Any) -> Any:
+    if type(data) is list and isinstance(part, (set, frozenset)) and len(set(map(type, part))) == 1:
+        return [_keep_digits(next(iter(part)), item) for item in data]
+    return data.text if type(data) is Number and type(part).__name__ == "Decimal" else data
+
+
+def _defaults(part: Any, data: Any) -> dict[str, str]:
+    """Returns the keys and names of the fields that are marked as unset, if leaving them out would say the same."""
+    if not (type(data) is dict and (layout := layout_of(type(part))) and layout.is_model):
+        return {}
+    unset = {key: layout.names[key] for key in data if marks.has(key, marks.UNSET) and key in layout.names}
+    return {key: name for key, name in unset.items() if getattr(part, name) == _constant_default(type(part), name)}
+
+
+def _constant_default(kind: Any, name: str) -> Any:
+    field = kind.model_fields[name]
+    return field.default_factory() if field.default_factory in (list, dict, set) else field.default
+
+
+def _unset_defaults(part: Any, data: Any) -> Any:
+    for name in _defaults(part, data).values():
+        part.model_fields_set.discard(name)
+    return data
+
+
+def without_defaults(value: Any, data: Any) -> Any:
+    """Returns the data of a value without the fields that its models fill in again."""
+
+    def drop(part: Any, data: Any) -> Any:
+        keys = _defaults(part, data)
+        return {key: item for key, item in data.items() if key not in keys} if keys else data
+
+    return rewrite(value, data, drop)

@@ -3,24 +3,18 @@
 from __future__ import annotations
 
 import collections
+import copy
 import dataclasses
 import functools
 from collections.abc import Callable, Iterable, Iterator
-from datetime import datetime
+from datetime import datetime, time
 from typing import Any, NamedTuple
 
-from .items import Items
 from .scalars import SCALARS
+from .texts import suffix_of
 
 _SEQUENCES = (list, tuple, collections.deque)
-# The most parts of a value that is written on trial. Each counts once for every level above it.
-_MAX_PROBE = 20_000
-COLLECTIONS = (*_SEQUENCES, set, frozenset)
-
-
-def kind_of(value: Any) -> type:
-    """Returns the type of a value. A list that was assigned comes back as `Items`, which is no change."""
-    return list if type(value) is Items else type(value)
+_COLLECTIONS = (*_SEQUENCES, set, frozenset)
 
 
 class Layout:
@@ -56,12 +50,6 @@ def _layout_of(kind: type) -> Layout | None:
 layout_of: Callable[[type], Any] = functools.lru_cache(maxsize=1024)(_layout_of)
 
 
-def has_record(value: Any) -> bool:
-    """Returns whether a value is a model or a dataclass, or a collection with one."""
-    parts = value.values() if isinstance(value, dict) else value if isinstance(value, COLLECTIONS) else ()
-    return bool(layout_of(type(value))) or any(map(has_record, parts))
-
-
 def parts_of(value: Any, data: dict[str, Any]) -> dict[str, Any] | None:
     """Returns the parts of a value by their keys in its data, if it can tell them."""
     if layout := layout_of(type(value)):
@@ -82,7 +70,7 @@ def rewrite(
     It visits arrays, objects and data of the type `leaf`.
     """
     # Only data that was just written has the order of its set.
-    sequences = COLLECTIONS if is_written else _SEQUENCES
+    sequences = _COLLECTIONS if is_written else _SEQUENCES
     visited = {list, dict, leaf}
 
     def walk(part: Any, data: Any) -> Any:
@@ -94,24 +82,33 @@ def rewrite(
             if not visited.isdisjoint(map(type, data.values())) and (parts := parts_of(part, data)):
                 data = {key: walk(parts[key], item) if key in parts else item for key, item in data.items()}
         elif type(data) is list and isinstance(part, sequences) and len(part) == len(data):
-            data = list(map(walk, part, data))
+            data = data if visited.isdisjoint(map(type, data)) else list(map(walk, part, data))
         return visit(part, data)
 
     return walk(value, data)
 
 
-def may_probe(value: Any) -> bool:
-    """Returns whether a value can be written on trial, to word an error: quickly, and without using up an iterator."""
-    pending, work = [(value, 1)], 0
-    for part, depth in pending:
-        work += depth
-        if work > _MAX_PROBE or (isinstance(part, Iterator) and not isinstance(part, list)):
-            return False
-        if layout := layout_of(type(part)):
-            part = [*(getattr(part, name, None) for name in layout.keys), getattr(part, "__pydantic_extra__", None)]
-        if isinstance(part, (dict, *COLLECTIONS)):
-            pending += ((item, depth + 1) for item in (part.values() if isinstance(part, dict) else part))
-    return True
+def snapshot(part: Any) -> Any:
+    """Returns a copy that changes of the original do not reach. Unlike a deep copy, it shares what is no field."""
+    kind = type(part)
+    if kind in SCALARS:
+        return part
+    if kind in _COLLECTIONS:
+        return kind(map(snapshot, part))
+    if isinstance(part, tuple) and hasattr(part, "_make"):
+        return part._make(map(snapshot, part))
+    if isinstance(part, dict):
+        twin = copy.copy(part)
+        for key, item in part.items():
+            twin[key] = snapshot(item)
+        return twin
+    if not (layout := layout_of(kind)):
+        return copy.copy(part) if kind is bytearray else part
+    twin = copy.copy(part)
+    for name in layout.keys:
+        if hasattr(part, name):
+            object.__setattr__(twin, name, snapshot(getattr(part, name)))
+    return twin
 
 
 class Difference(NamedTuple):
@@ -123,10 +120,10 @@ class Difference(NamedTuple):
 def difference(written: Any, read: Any) -> Difference | None:
     if written is read:
         return None
-    return next(differences(written, read), None)
+    return next(_differences(written, read), None)
 
 
-def differences(written: Any, read: Any) -> Iterator[Difference]:
+def _differences(written: Any, read: Any) -> Iterator[Difference]:
     """Yields the parts in which two values differ. Private attributes and a class's own `==` don't count."""
     if type(written) in SCALARS and type(read) in SCALARS and written == read:
         return
@@ -142,27 +139,20 @@ def differences(written: Any, read: Any) -> Iterator[Difference]:
         if layout.is_model:
             if written.__pydantic_extra__ or read.__pydantic_extra__:
                 pairs.append(("", written.__pydantic_extra__ or {}, read.__pydantic_extra__ or {}))
-            pairs += [(f".{name}", "set", "unset") for name in dropped_fields(written, read)]
+            # A serializer may leave out a field, such as one that is None.
+            dropped = (written.model_fields_set - read.model_fields_set) & layout.keys.keys()
+            pairs += [(f".{name}", "set", "unset") for name in sorted(dropped)]
     elif isinstance(written, dict) and isinstance(read, dict) and written.keys() == read.keys():
         pairs = ((f"[{key!r}]", part, read[key]) for key, part in written.items())
-    elif isinstance(written, _SEQUENCES) and kind_of(written) is kind_of(read) and len(written) == len(read):
+    elif isinstance(written, _SEQUENCES) and type(written) is type(read) and len(written) == len(read):
         pairs = ((f"[{at}]", part, again) for at, (part, again) in enumerate(zip(written, read)))
     else:
         if not _is_equal(written, read):
             yield Difference("", written, read)
         return
     for step, part, again in pairs:
-        for found in differences(part, again):
+        for found in _differences(part, again):
             yield found._replace(path=step + found.path)
-
-
-def changed_fields(written: Any, read: Any, names: Iterable[str]) -> list[str]:
-    return [name for name in names if difference(getattr(written, name, None), getattr(read, name, None))]
-
-
-def dropped_fields(written: Any, read: Any) -> list[str]:
-    """Returns the fields of a model that are no longer set, as when a serializer leaves out None."""
-    return sorted((written.model_fields_set - read.model_fields_set) & layout_of(type(written)).keys.keys())
 
 
 def origin_of(kind: type) -> type:
@@ -171,6 +161,9 @@ def origin_of(kind: type) -> type:
 
 
 def _is_equal(written: Any, read: Any) -> bool:
+    if isinstance(written, (datetime, time)) and isinstance(read, (datetime, time)):
+        # `==` ignores a zone, except in the hour that summer time repeats, when a date equals none of another zone.
+        return (written.isoformat(), suffix_of(written)) == (read.isoformat(), suffix_of(read))
     try:
         if written == read:
             return True
@@ -179,9 +172,18 @@ def _is_equal(written: Any, read: Any) -> bool:
         return repr(written) == repr(read)
     if type(written) is not type(read):
         return False
-    if isinstance(written, datetime):
-        # In the hour that summer time repeats, a date equals none of another zone.
-        return bool(written.isoformat() == read.isoformat())
-    # NaN and an object without `__eq__` equal no copy.
     kind: Any = type(written)
-    return repr(written) == repr(read) or (kind.__eq__ is object.__eq__ and not hasattr(kind, "__members__"))
+    if kind.__eq__ is not object.__eq__ or hasattr(kind, "__members__"):
+        # NaN equals no copy.
+        return repr(written) == repr(read)
+    return not difference(_plain_attributes(written), _plain_attributes(read))
+
+
+def _plain_attributes(value: Any) -> dict[str, Any]:
+    """Returns what tells apart objects without `__eq__`. What else they refer to, such as a socket, may never be equal."""
+    attributes = getattr(value, "__dict__", {})
+    return {
+        name: item if type(item) in SCALARS else len(item)
+        for name, item in attributes.items()
+        if type(item) in (*SCALARS, *_COLLECTIONS, dict)
+    }

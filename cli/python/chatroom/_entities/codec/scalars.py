@@ -129,7 +129,11 @@ class _Float(_Scalar):
         raise expected(self.name, data)
 
     def encode(self, value: Any, unknown: Unknown) -> Any:
-        return value if type(value) is float and math.isfinite(value) else self.decode(value, unknown)
+        if type(value) is float and math.isfinite(value):
+            return value
+        if (number := self.decode(value, unknown)) != value:
+            raise expected("a number that a float holds exactly", value)
+        return number
 
     def passes(self, items: Collection[Any]) -> bool:
         return are_all(float, items) and math.isfinite(sum(items))

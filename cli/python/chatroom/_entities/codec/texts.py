@@ -11,7 +11,7 @@ from abc import abstractmethod
 from datetime import date, datetime, time, timedelta, timezone
 from typing import Any, ClassVar
 
-from ..wire import expected
+from ..wire import Mismatch, expected
 from .base import Codec, Schema, Schemas, Unknown
 from .scalars import Number
 
@@ -23,6 +23,9 @@ _SECONDS = f"{_COUNT}(?:\\.[0-9]{{1,9}})?S"
 _CLOCK = f"T(?:{_COUNT}H(?:{_COUNT}M)?(?:{_SECONDS})?|{_COUNT}M(?:{_SECONDS})?|{_SECONDS})"
 _UNITS = {"W": "weeks", "D": "days", "H": "hours", "M": "minutes", "S": "seconds"}
 _MINUTE = timedelta(minutes=1)
+# In the hour that summer time repeats, this is all that tells the second from the first for a time without an offset.
+_FOLD = "[_fold=1]"
+_SUFFIXED = re.compile(f"((?:{_DATE}[Tt ])?{_TIME})(?P<suffix>\\[[^][]+])")
 
 
 class _Text(Codec):
@@ -78,7 +81,57 @@ def _time(hour: str, minute: str, second: str, fraction: str | None, offset: str
     return time(int(hour), int(minute), min(int(second), 59), _microseconds(fraction), zone)
 
 
-class _Datetime(_Text):
+def suffix_of(moment: datetime | time) -> str:
+    """Returns what follows a date or a time to keep its zone, as in RFC 9557, or an empty string for a fixed offset."""
+    zone = moment.tzinfo
+    if zone is None:
+        return _FOLD if moment.fold else ""
+    return "" if zone.utcoffset(None) is not None else f"[{getattr(zone, 'key', None)}]"
+
+
+def split_suffix(data: Any) -> tuple[Any, str]:
+    """Separates the suffix from the data of a date or a time. Other data has none."""
+    match = _SUFFIXED.fullmatch(data) if isinstance(data, str) and data.endswith("]") else None
+    return (match[1], match["suffix"]) if match else (data, "")
+
+
+class _Moment(_Text):
+    """A date or a time, whose zone is stored with it. Output has only the offset, since few parsers take a suffix."""
+
+    is_shown = False
+
+    def decode(self, data: Any, unknown: Unknown) -> Any:
+        if type(data) is str and not data.endswith("]"):
+            return super().decode(data, unknown)
+        data, suffix = split_suffix(data)
+        value = super().decode(data.replace(" ", "T") if suffix else data, unknown)
+        if suffix in ("", _FOLD):
+            return value.replace(fold=int(bool(suffix)))
+        from zoneinfo import ZoneInfo
+
+        try:
+            zone = ZoneInfo(suffix[1:-1])
+            for fold in (0, 1):
+                if value.utcoffset() in (None, (local := value.replace(tzinfo=zone, fold=fold)).utcoffset()):
+                    return local
+            return value.astimezone(zone)
+        except (KeyError, ValueError, OSError, AttributeError, OverflowError):
+            raise expected("a time zone that this machine knows", suffix[1:-1]) from None
+
+    def encode(self, value: Any, unknown: Unknown) -> Any:
+        text = super().encode(value, unknown)
+        if value.tzinfo is timezone.utc or not (suffix := suffix_of(value)):
+            return text
+        if self.is_shown and (value.tzinfo is None or value.utcoffset() is not None):
+            return text
+        if suffix == "[None]":
+            kind = type(value.tzinfo)
+            problem = f"expected a fixed offset or a zoneinfo.ZoneInfo with a key, got {kind.__module__}.{kind.__name__}"
+            raise Mismatch(f"{problem}, whose rules would be lost")
+        return text + suffix
+
+
+class _Datetime(_Moment):
     name = "a date and time such as '2030-01-31T09:00:00Z'"
     collation = "instant"
     pattern = f"{_DATE}[Tt]{_TIME}"
@@ -114,7 +167,7 @@ class _Date(_Text):
         return date.isoformat(value)
 
 
-class _Time(_Text):
+class _Time(_Moment):
     name = "a time such as '09:00:00'"
     pattern = _TIME
 
@@ -122,8 +175,6 @@ class _Time(_Text):
         return _time(*text.groups())
 
     def _format(self, value: Any) -> str:
-        if value.tzinfo is not None and value.utcoffset() is None:
-            raise expected("a time with a fixed offset or none, since its zone would be lost", value)
         return time.isoformat(value).replace("+00:00", "Z")
 
 
@@ -214,10 +265,13 @@ _CODECS: dict[str, type[_Text]] = {
 }
 
 
-def text_codec(kind: type) -> Codec | None:
+def text_codec(kind: type, *, is_shown: bool = False) -> Codec | None:
     """Returns the codec for exactly this class, if it is one of these."""
-    codec = _CODECS.get(f"{kind.__module__}.{kind.__qualname__}")
-    return None if codec is None else codec(kind)
+    form = _CODECS.get(f"{kind.__module__}.{kind.__qualname__}")
+    codec = None if form is None else form(kind)
+    if isinstance(codec, _Moment):
+        codec.is_shown = is_shown
+    return codec
 
 
 # The patterns in the schemas of the types that have no `format`.

@@ -109,9 +109,7 @@ impl Summary {
             ids.dedup();
             lines.push(wrap("  accepted: ", &ids.join(", "), columns));
         }
-        // Python's `simulate` prints the notes of a test that passes, but not this advice.
-        let advice = self.coverage.iter().flat_map(|coverage| &coverage.notes);
-        for note in self.notes().iter().chain(advice) {
+        for note in &self.notes() {
             lines.push(wrap("note: ", note, columns));
         }
         for warning in &open {
