@@ -50,7 +50,7 @@ Cents = Annotated[int, AfterValidator(lambda euros: euros * 100), PlainSerialize
 Tags = Annotated[
     list[str],
     BeforeValidator(lambda tags: tags.split(",") if isinstance(tags, str) else tags),
-    PlainSerializer(",".join),
+    PlainSerializer(lambda tags: ",".join(tags)),
 ]
 Day = Annotated[
     datetime,
@@ -89,7 +89,7 @@ def leaf(rng):
 
     return rng.choice([
         *(Sample(hint, text) for hint in (str, Escaped, Masked, Annotated[str, pydantic.PlainValidator(reject)])),
-        Sample(Annotated[str, AfterValidator(str.strip), PlainSerializer(lambda _: "***")], text),
+        Sample(Annotated[str, AfterValidator(lambda text: text.strip()), PlainSerializer(lambda _: "***")], text),
         Sample(Annotated[str, MaxLen(5), AfterValidator(lambda text: f"hash of {text}")], lambda: f"hash of {text()}"),
         Sample(Sealed, secret),
         Sample(Annotated[Sealed, AfterValidator(html.escape)], secret),
@@ -167,7 +167,10 @@ def record(rng, depth):
         value = kind.model_construct() if form == "model" else object.__new__(kind)
         given = {**fields(), "left": 30, **rng.choice([{}, {"note": "a"}])}
         vars(value).update({"note": None, **given})
-        getattr(value, "model_fields_set", set()).update(given)
+        if form == "model":
+            value.model_fields_set.update(given)
+            # Before 2.10, `model_construct` may leave this out.
+            object.__setattr__(value, "__pydantic_private__", getattr(value, "__pydantic_private__", None))
         if hook is _derive:
             _derive(value)
         return value

@@ -87,7 +87,7 @@ def own_function(node: Node) -> Any:
 
 def validates(node: Node) -> bool:
     """A model with private attributes has a `model_post_init` of pydantic's own."""
-    if node["type"] == "model" and node["cls"].model_post_init.__module__.startswith("pydantic."):
+    if node["type"] == "model" and node["cls"].model_post_init.__name__ == "init_private_attributes":
         node = {**node, "post_init": None}
     return bool(own_function(node)) or any(node.get(word) or node.get("config", {}).get(word) for word in NORMALIZING)
 

@@ -58,7 +58,7 @@ def is_encoder(item: object) -> bool:
 
 def hooks_in(hint: Any, metadata: list[Any]) -> Hooks | None:
     """Returns the application's code in an annotation that has these items, if it includes a serializer."""
-    if not any(map(is_pydantic_type, metadata)):
+    if not any(is_pydantic_type(item) and not type(item).__name__.endswith("Validator") for item in metadata):
         return None
     try:
         hooks = Hooks(adapter_for(hint).core_schema, is_class=False)
@@ -113,7 +113,7 @@ def exclusion(kind: Any, name: str, hint: Any) -> Any:
         hint = typing.get_args(hint)[0]
     hint = hints.unalias(hint)
     found = [*typing.get_args(hint)[1:]] if typing.get_origin(hint) is Annotated else []
-    found.append((getattr(kind, "__pydantic_fields__", None) or {}).get(name))
+    found.append((getattr(kind, "model_fields", None) or getattr(kind, "__pydantic_fields__", {})).get(name))
     field = getattr(kind, "__dataclass_fields__", {}).get(name)
     options = [{word: getattr(each, word, None) for word in ("exclude", "exclude_if")}
                for each in (*found, getattr(field, "default", None)) if hints.is_pydantic_field(each)]

@@ -11,7 +11,7 @@ from typing import Any
 
 from ..wire import Mismatch, expected, spell
 from . import derived, marks
-from .adapters import checking, dump, schema_of
+from .adapters import checking, dump, pydantic, schema_of
 from .base import Codec, Schema, Schemas, Unknown, Wrapper
 from .constraints import Violation
 from .fields import default_of
@@ -89,6 +89,8 @@ class StoredModel(Row):
         self._private = getattr(kind, "__private_attributes__", {})
         self.derives = bool(self._private) and hooks.validates
         self._forbids = kind.model_config.get("extra") == "forbid"
+        # Early versions of pydantic give such a model an empty dict, which its `==` compares.
+        self._has_empty_extra = self._forbids and _has_empty_extra()
         # Pydantic leaves the member of an enum in a default, and takes its value everywhere else.
         fields = kind.model_fields.items() if kind.model_config.get("use_enum_values") else ()
         self._members = {name: field.default for name, field in fields if isinstance(field.default, enum.Enum)}
@@ -127,7 +129,7 @@ class StoredModel(Row):
 
     def _fill(self, value: Any, data: Any, unknown: Unknown) -> None:
         fields, rest = self.fields.restore(data, unknown, value)
-        given, extra = set(fields), None
+        given, extra = set(fields), {} if self._has_empty_extra else None
         if marks.Key in map(type, data):
             given.difference_update(map(self.fields.names.get, unset := marks.unset_keys(data)))
             if rest and unknown is None:
@@ -179,7 +181,7 @@ class StoredModel(Row):
         return {name: item for name, item in defaults.items() if type(item).__name__ != "PydanticUndefinedType"}
 
     def _is_ordinary(self) -> bool:
-        return not (self._is_root or self._is_renamed or self._private or self.extra or self._members)
+        return not (self._is_root or self._is_renamed or self._private or self.extra or self._members or self._has_empty_extra)
 
     def decode_all(self, items: list[Any]) -> list[Any] | None:
         values = super().decode_all(items)
@@ -248,6 +250,11 @@ class StoredModel(Row):
             if not (name.startswith("__") or isinstance(getattr(self.kind, name, None), functools.cached_property)):
                 return str(name)
         return None
+
+
+@functools.cache
+def _has_empty_extra() -> bool:
+    return pydantic().create_model("Closed", __config__={"extra": "forbid"})().__pydantic_extra__ is not None
 
 
 def _is_equal(read: Any, written: Any) -> bool:

@@ -67,8 +67,9 @@ class Validation:
         token = _RUN.set(run)
         try:
             with checking("data that its validators accept"):
+                validator = self._validator(stage, frozenset(run.given), frozenset(run.spared))
                 # Validators must see the mode "json", but pydantic's parser would drop the marks.
-                return self._validator(stage, frozenset(run.given)).validate_json("null", strict=False)
+                return validator.validate_json("null", strict=False)
         finally:
             _RUN.reset(token)
 
@@ -104,10 +105,10 @@ class Validation:
         with rebuilding(classes_of(schema)):
             return compiler(schema)
 
-    def _build(self, stage: Stage, given: frozenset[str]) -> Any:
+    def _build(self, stage: Stage, given: frozenset[str], spared: frozenset[str]) -> Any:
         hooks, schemas = self.hooks, core().core_schema
         if hooks.fields:
-            table = hooks.with_fields({name: self._field(name, stage, name in given) for name in hooks.fields})
+            table = hooks.with_fields({name: self._field(name, stage, given, spared) for name in hooks.fields})
             if table.get("extra_behavior") == "forbid":
                 table["extra_behavior"] = "ignore"
             inner = schemas.no_info_before_validator_function(_note_data, table)
@@ -117,15 +118,16 @@ class Validation:
         root = schemas.no_info_before_validator_function(lambda _: _copy(_RUN.get().data), root)
         return self._compile(core().SchemaValidator, root, [self._derive(node, stage) for node in hooks.definitions])
 
-    def _field(self, name: str, stage: Stage, is_given: bool) -> Node:
+    def _field(self, name: str, stage: Stage, given: frozenset[str], spared: frozenset[str]) -> Node:
         field, schemas = self.hooks.fields[name], core().core_schema
-        if is_given:
+        if name in given:
             get = functools.partial(_given, name)
             schema = schemas.with_default_schema(schemas.no_info_plain_validator_function(get), default_factory=get)
             return {**field, "schema": schema, **({"required": False} if "required" in field else {})}
         schema = self._derive(field["schema"], stage)
-        wrap = functools.partial(schemas.no_info_wrap_validator_function, functools.partial(_unless_spared, name))
-        schema = {**schema, "schema": wrap(schema["schema"])} if schema["type"] == "default" else wrap(schema)
+        if name in spared:
+            wrap = functools.partial(schemas.no_info_wrap_validator_function, functools.partial(_spare, name))
+            schema = {**schema, "schema": wrap(schema["schema"])} if schema["type"] == "default" else wrap(schema)
         alias = field.get("validation_alias", name)
         paths = [[alias]] if isinstance(alias, str) else alias if isinstance(alias[0], list) else [alias]
         return {**field, "schema": schema, "validation_alias": [[self._keys.get(name, name)], *paths, [name]]}
@@ -203,13 +205,11 @@ def _note_data(data: Any) -> Any:
     return data
 
 
-def _unless_spared(name: str, item: Any, validate: Callable[[Any], Any]) -> Any:
+def _spare(name: str, item: Any, validate: Callable[[Any], Any]) -> Any:
     try:
         return validate(item)
-    except Exception:
-        if name not in _RUN.get().spared:
-            raise
-    _RUN.get().failed.add(name)
+    except Exception:  # noqa: BLE001 (the caller decides whether it needs this field)
+        _RUN.get().failed.add(name)
     return item
 
 
