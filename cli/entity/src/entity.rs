@@ -25,7 +25,8 @@ use serde::de::DeserializeOwned;
 /// - A value that moves elsewhere in the state or its maps is recognized by its `id`, or by its
 ///   unchanged content.
 /// - A value that is not found has been removed, along with its unknown fields. So has an element
-///   whose place is taken by one with another text and nothing in common.
+///   whose place is taken by one with another text and nothing in common, and one that
+///   leaves one end of a list while one that differs in several fields joins the other end.
 ///
 /// If the owner is uncertain, as when an element without an `id` is both changed and moved, the call
 /// fails and names the field. To get rid of a field, remove it in [`Entity::upgrade`] or

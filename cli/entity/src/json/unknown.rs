@@ -207,10 +207,18 @@ fn is_covered(stored: &Json, known: &Json) -> bool {
 
 /// Returns where reading has put each stored element. A set may reorder and merge them.
 fn places(stored: &[Json], known: &[Json]) -> Vec<Option<usize>> {
+    // An added field that is the same everywhere is a default, and says nothing about the order.
+    let mut defaults = BTreeMap::new();
+    let mut added = stored
+        .iter()
+        .zip(known)
+        .flat_map(|(stored, known)| only_in(known, stored));
+    let may_be_renamed = added.any(|(name, value)| *defaults.entry(name).or_insert(value) != value);
     let is_in_place = |index: &usize| {
         let element = &stored[*index];
-        let in_place = known.get(*index);
-        in_place.is_some_and(|known| agree(element, known) && renamed(element, known) != Some(0))
+        known.get(*index).is_some_and(|known| {
+            agree(element, known) && !(may_be_renamed && renamed(element, known) == Some(0))
+        })
     };
     let mut places: Vec<_> = (0..stored.len())
         .map(|index| Some(index).filter(is_in_place))
@@ -236,13 +244,21 @@ fn places(stored: &[Json], known: &[Json]) -> Vec<Option<usize>> {
 
 /// Counts the fields that seem to have been read under another name, if any could have been.
 fn renamed(stored: &Json, known: &Json) -> Option<usize> {
-    let stored = stored.as_object()?;
-    let known = known.content().as_object()?;
-    let dropped = stored.iter().filter(|(name, _)| !known.contains_key(*name));
-    let added = known.iter().filter(|(name, _)| !stored.contains_key(*name));
+    let dropped = only_in(stored, known);
+    let added = only_in(known, stored);
     dropped.clone().next().and(added.clone().next())?;
     let is_added = |(_, value): &(_, &Json)| added.clone().any(|(_, added)| agree(value, added));
     Some(dropped.filter(is_added).count())
+}
+
+/// Returns the fields that `other` lacks.
+fn only_in<'j>(
+    json: &'j Json,
+    other: &'j Json,
+) -> impl Iterator<Item = (&'j String, &'j Json)> + Clone {
+    let others = other.content().as_object();
+    let fields = json.content().as_object().into_iter().flatten();
+    fields.filter(move |(name, _)| others.is_some_and(|others| !others.contains_key(*name)))
 }
 
 /// Returns whether two values are equal in all fields that both have.

@@ -44,7 +44,8 @@ pub(super) struct Stored {
     pub(super) reader: Arc<Reader>,
     /// The keys that have been asked for one by one.
     known: Mutex<BTreeMap<String, Option<String>>>,
-    seen: Mutex<Vec<Seen>>,
+    /// Each item as the handler has first read it.
+    seen: Mutex<BTreeMap<String, Seen>>,
 }
 
 pub(super) struct Page {
@@ -119,7 +120,7 @@ impl Items {
     pub(super) fn note_read<V: Serialize + DeserializeOwned>(&self, key: &str, text: String) {
         if let Some(stored) = &self.stored {
             let mut seen = stored.seen.lock().unwrap_or_else(PoisonError::into_inner);
-            seen.push(Seen {
+            seen.entry(key.to_owned()).or_insert_with(|| Seen {
                 key: key.to_owned(),
                 text,
                 round_trip: loss::round_trip::<V>,
@@ -143,15 +144,13 @@ impl Items {
         let has = |items: &Self, item: &Seen| {
             items.changes.get(&item.key).and_then(Option::as_ref) == Some(&item.text)
         };
-        seen.retain(|item| {
+        seen.retain(|_, item| {
             // A call begins with changes if its items are still in the state.
             let is_original = !item.is_local || has(self, item);
             let is_touched = new.stored.is_none() || new.changes.contains_key(&item.key);
             is_original && is_touched && !has(new, item)
         });
-        seen.sort_by(|left, right| left.key.cmp(&right.key));
-        seen.dedup_by(|left, right| left.key == right.key);
-        seen
+        seen.into_values().collect()
     }
 
     /// Returns the key and the text of each new value, if the handler has inserted any.

@@ -19,4 +19,5 @@ mod simulation;
 mod states;
 mod tasks;
 mod unknown;
+mod unknown_lists;
 mod values;

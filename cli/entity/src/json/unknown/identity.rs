@@ -7,11 +7,15 @@ use super::Step;
 use crate::Value;
 use crate::json::Json;
 
+/// A kind and a label.
+pub(super) type Name<'a> = (&'a str, Option<String>);
+
 pub(super) struct Identity<'a> {
+    json: &'a Json,
     /// The struct's name, or the variant's.
     pub(super) kind: &'a str,
     /// In the order of their declaration.
-    members: Vec<(Step<'a>, &'a Json)>,
+    pub(super) members: Vec<(Step<'a>, &'a Json)>,
     pub(super) label: Option<String>,
     pub(super) has_id: bool,
 }
@@ -24,7 +28,11 @@ impl<'a> Identity<'a> {
             && content.shape().is_some()
         {
             let content = Self::of(content);
-            return Self { kind, ..content };
+            return Self {
+                json,
+                kind,
+                ..content
+            };
         }
         let scalars = members.iter().filter_map(|(step, member)| {
             let Json::Scalar(value) = member.content() else {
@@ -36,6 +44,7 @@ impl<'a> Identity<'a> {
         let id = scalars.clone().find(is_id);
         let label = id.or_else(|| scalars.clone().find(|(_, value)| value.is_string()));
         Self {
+            json,
             kind: json.shape().map_or("", |shape| shape.name),
             label: label.map(|(_, value)| value.to_string()),
             has_id: id.is_some(),
@@ -43,34 +52,30 @@ impl<'a> Identity<'a> {
         }
     }
 
+    pub(super) fn name(&self) -> Name<'a> {
+        (self.kind, self.label.clone())
+    }
+
     pub(super) fn len(&self) -> usize {
         self.members.len()
     }
 
-    /// Returns the members that have the same value in both.
-    pub(super) fn shared(&self, other: &Self) -> impl Iterator<Item = &(Step<'a>, &'a Json)> {
-        self.members.iter().filter(|member| other.has(member))
+    /// Counts the members that have the same value in both.
+    pub(super) fn shared(&self, other: &Self) -> usize {
+        let is_shared = |member: &&_| other.members.contains(member);
+        self.members.iter().filter(is_shared).count()
     }
 
-    pub(super) fn has(&self, member: &(Step<'a>, &'a Json)) -> bool {
-        self.members.contains(member)
+    /// Returns whether `new` is of another type or variant, or has another id. A value that differs
+    /// in nothing but its id may have been renumbered.
+    pub(super) fn is_replaced_by(&self, new: &Self) -> bool {
+        let shapes = self.json.shape().zip(new.json.shape());
+        let is_other_type = shapes.is_some_and(|(left, right)| {
+            left.name != right.name || left != right && self.json.has_other_tag(new.json)
+        });
+        let has_other_id = self.has_id && new.has_id && self.label != new.label;
+        is_other_type || has_other_id && self.shared(new) + 1 < self.len()
     }
-
-    /// A value that differs in nothing but its id may have been renumbered.
-    pub(super) fn has_other_id(&self, other: &Self) -> bool {
-        self.has_id
-            && other.has_id
-            && self.label != other.label
-            && self.shared(other).count() + 1 < self.len()
-    }
-}
-
-/// Returns whether `new` is of another type or variant than `old`, or has another id.
-pub(super) fn is_replaced(old: &Json, new: &Json) -> bool {
-    let is_other_type = old.shape().zip(new.shape()).is_some_and(|(left, right)| {
-        left.name != right.name || left != right && old.has_other_tag(new)
-    });
-    is_other_type || Identity::of(old).has_other_id(&Identity::of(new))
 }
 
 /// Returns a text that is the same for equal values of one type.

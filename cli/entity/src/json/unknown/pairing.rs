@@ -3,10 +3,11 @@
 //! An element is recognized by its id, or by its unchanged content. These are the *anchors*. A
 //! changed element without an id is recognized only if it still follows the same anchor.
 
-use super::identity::{Identity, fingerprint, is_replaced};
+use super::identity::{Identity, Name, fingerprint};
 use super::{Step, Unknown};
 use crate::json::Json;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 
 /// Returns the new index of each old element, or `None` if it has left the list.
 ///
@@ -25,9 +26,10 @@ pub(super) fn pair(
         new_identities: new.iter().map(Identity::of).collect(),
         targets: vec![None; old.len()],
         sources: vec![None; new.len()],
+        kept: None,
     };
     let labelled = pairing.uniquely_labelled();
-    for &(from, to) in &labelled {
+    for (&from, &to) in &labelled {
         if pairing.old_identities[from].has_id {
             pairing.link(from, to);
         }
@@ -35,12 +37,21 @@ pub(super) fn pair(
     pairing.by_ends();
     pairing.by_content()?;
     let gaps = pairing.gaps();
-    for (olds, news) in gaps.values() {
-        pairing.in_gap(olds, news, &labelled);
+    if gaps.values().all(|(olds, _)| olds.is_empty()) {
+        return Ok(pairing.targets);
     }
+    let holders = pairing.holders();
     for (olds, news) in gaps.values() {
-        if let Some(from) = olds.iter().find(|from| pairing.is_uncertain(**from, news)) {
-            return Err(*from);
+        pairing.in_gap(olds, news, &labelled, &holders);
+    }
+    pairing.kept = span(&pairing.targets).zip(span(&pairing.sources));
+    let namesakes = pairing.by_label();
+    for (olds, in_gap) in gaps.values() {
+        for &from in olds.iter().filter(|from| pairing.is_leaving(**from)) {
+            let (_, namesakes) = &namesakes[&pairing.old_identities[from].name()];
+            if pairing.is_uncertain(from, in_gap, namesakes, &holders) {
+                return Err(from);
+            }
         }
     }
     Ok(pairing.targets)
@@ -48,6 +59,10 @@ pub(super) fn pair(
 
 /// The indexes of some old elements, and of some new ones, in order.
 type Group = (Vec<usize>, Vec<usize>);
+
+/// For each member's place and value, the old elements that have it, and the new ones that are no
+/// anchors.
+type Holders<'a> = BTreeMap<(Step<'a>, String), Group>;
 
 struct Pairing<'a> {
     unknown: &'a Unknown<'a>,
@@ -57,6 +72,8 @@ struct Pairing<'a> {
     new_identities: Vec<Identity<'a>>,
     targets: Vec<Option<usize>>,
     sources: Vec<Option<usize>>,
+    /// The part of each list that has the partners, once all are known.
+    kept: Option<(RangeInclusive<usize>, RangeInclusive<usize>)>,
 }
 
 impl<'a> Pairing<'a> {
@@ -87,18 +104,37 @@ impl<'a> Pairing<'a> {
         groups
     }
 
+    fn by_label(&self) -> BTreeMap<Name<'a>, Group> {
+        self.group(
+            |from| self.old_identities[from].name(),
+            |to| self.new_identities[to].name(),
+        )
+    }
+
     /// Returns the elements whose label occurs once in each list.
-    fn uniquely_labelled(&self) -> Vec<(usize, usize)> {
-        let key = |identity: &Identity<'a>| Some((identity.kind, identity.label.clone()?));
-        let mut groups = self.group(
-            |from| key(&self.old_identities[from]),
-            |to| key(&self.new_identities[to]),
-        );
-        groups.remove(&None);
-        let unique = groups
-            .into_values()
-            .filter(|(olds, news)| olds.len() == 1 && news.len() == 1);
-        unique.map(|(olds, news)| (olds[0], news[0])).collect()
+    fn uniquely_labelled(&self) -> BTreeMap<usize, usize> {
+        let groups = self.by_label().into_iter();
+        groups
+            .filter(|((_, label), (olds, news))| {
+                label.is_some() && olds.len() == 1 && news.len() == 1
+            })
+            .map(|(_, (olds, news))| (olds[0], news[0]))
+            .collect()
+    }
+
+    fn holders(&self) -> Holders<'a> {
+        let mut holders = Holders::new();
+        for (from, old) in self.old_identities.iter().enumerate() {
+            for member in &old.members {
+                holders.entry(key(member)).or_default().0.push(from);
+            }
+        }
+        for (to, new) in self.new_identities.iter().enumerate() {
+            for member in new.members.iter().filter(|_| self.sources[to].is_none()) {
+                holders.entry(key(member)).or_default().1.push(to);
+            }
+        }
+        holders
     }
 
     /// If the list has changed in one place, the rest keeps its position even among equal elements.
@@ -148,63 +184,105 @@ impl<'a> Pairing<'a> {
 
     /// Groups the remaining elements by the anchor that they follow.
     fn gaps(&self) -> BTreeMap<Option<usize>, Group> {
+        let anchors = self.targets.iter().enumerate();
+        let anchors = anchors.filter_map(|(from, to)| Some((from, (*to)?)));
+        let olds: BTreeSet<_> = anchors.clone().map(|(from, _)| from).collect();
+        let news: BTreeSet<_> = anchors.map(|(_, to)| to).collect();
         self.group(
-            |from| self.targets[..from].iter().rposition(Option::is_some),
-            |to| self.sources[..to].iter().rev().find_map(|from| *from),
+            |from| olds.range(..from).next_back().copied(),
+            |to| self.sources[*news.range(..to).next_back()?],
         )
     }
 
-    fn in_gap(&mut self, olds: &[usize], news: &[usize], labelled: &[(usize, usize)]) {
-        for &(from, to) in labelled {
-            if olds.binary_search(&from).is_ok() && news.binary_search(&to).is_ok() {
+    fn in_gap(
+        &mut self,
+        olds: &[usize],
+        news: &[usize],
+        labelled: &BTreeMap<usize, usize>,
+        holders: &Holders<'a>,
+    ) {
+        for &from in olds {
+            if let Some(&to) = labelled.get(&from)
+                && news.binary_search(&to).is_ok()
+            {
                 self.link(from, to);
             }
         }
         if olds.len() == news.len() {
             for (&from, &to) in olds.iter().zip(news) {
-                if self.targets[from].is_none() && self.is_edited(from, to, news) {
+                if self.targets[from].is_none() && self.is_edited(from, to, news, holders) {
                     self.link(from, to);
                 }
             }
         }
     }
 
-    /// Returns whether an element was changed in its place, and resembles no `rival` more.
-    fn is_edited(&self, from: usize, to: usize, rivals: &[usize]) -> bool {
+    /// Returns whether an element was changed in its place, and resembles no other in the gap more.
+    fn is_edited(&self, from: usize, to: usize, in_gap: &[usize], holders: &Holders<'a>) -> bool {
         let old = &self.old_identities[from];
         let new = &self.new_identities[to];
-        let likeness = |to: usize| old.shared(&self.new_identities[to]).count();
-        let shared = likeness(to);
+        let shared = old.shared(new);
         let is_list = matches!(self.old[from].content(), Json::Array(_));
+        let changed = old
+            .members
+            .iter()
+            .filter(|member| !new.members.contains(member));
+        let mut rivals = changed.flat_map(|member| &holders[&key(member)].1);
+        let is_closer = |rival: &usize| {
+            in_gap.binary_search(rival).is_ok() && old.shared(&self.new_identities[*rival]) > shared
+        };
         (old.kind, &old.label) == (new.kind, &new.label)
             && (shared > 0 || old.len() == 1 || is_list)
-            && (shared + 1 >= old.len() || rivals.iter().all(|rival| likeness(*rival) <= shared))
+            && (shared + 1 >= old.len() || !rivals.any(is_closer))
+    }
+
+    /// Returns whether an element seems to be gone, and would take unknown data with it.
+    fn is_leaving(&self, from: usize) -> bool {
+        self.targets[from].is_none() && !self.unknown(from).is_empty()
     }
 
     /// Returns whether an element that seems to be gone might be one of those that seem new.
-    fn is_uncertain(&self, from: usize, in_gap: &[usize]) -> bool {
-        if self.targets[from].is_some() || self.unknown(from).is_empty() {
-            return false;
-        }
-        let mut arrivals = (0..self.new.len()).filter(|to| self.sources[*to].is_none());
-        arrivals.any(|to| !self.is_another(from, to, in_gap.binary_search(&to).is_ok()))
+    fn is_uncertain(
+        &self,
+        from: usize,
+        in_gap: &[usize],
+        namesakes: &[usize],
+        holders: &Holders<'a>,
+    ) -> bool {
+        let old = &self.old_identities[from];
+        let new = |to: &usize| &self.new_identities[*to];
+        let is_possible = |to: &usize| {
+            self.sources[*to].is_none() && old.kind == new(to).kind && !old.is_replaced_by(new(to))
+        };
+        let members = old.members.iter().map(|member| &holders[&key(member)]);
+        // They have a member that no other old element had.
+        let heirs = members
+            .clone()
+            .filter(|(olds, _)| olds.len() == 1)
+            .flat_map(|(_, news)| news);
+        let has_trace = old.len() == 1 || members.clone().any(|(_, news)| !news.is_empty());
+        let in_its_place = in_gap
+            .iter()
+            .take_while(|_| has_trace)
+            .filter(|to| old.len() == 1 || old.shared(new(to)) > 0);
+        let namesakes = namesakes.iter().filter(|to| !self.has_aged_out(from, **to));
+        old.len() > 0 && heirs.chain(in_its_place).chain(namesakes).any(is_possible)
     }
 
-    fn is_another(&self, from: usize, to: usize, is_in_its_place: bool) -> bool {
+    /// A bounded log loses an element at one end, and gains a quite different one at the other.
+    fn has_aged_out(&self, from: usize, to: usize) -> bool {
         let old = &self.old_identities[from];
-        let new = &self.new_identities[to];
-        if old.len() == 0 || old.kind != new.kind || is_replaced(&self.old[from], &self.new[to]) {
-            return true;
-        }
-        if old.label == new.label {
-            return false;
-        }
-        // It may have been renamed, if anything else speaks for that.
-        let mut shared = old.shared(new);
-        if is_in_its_place {
-            return old.len() > 1 && shared.next().is_none();
-        }
-        let others = || self.old_identities.iter().enumerate();
-        shared.all(|member| others().any(|(index, other)| index != from && other.has(member)))
+        self.kept.as_ref().is_some_and(|(olds, news)| {
+            from < *olds.start() && to > *news.end() || from > *olds.end() && to < *news.start()
+        }) && old.shared(&self.new_identities[to]) + 1 < old.len()
     }
+}
+
+fn key<'a>((step, value): &(Step<'a>, &Json)) -> (Step<'a>, String) {
+    (*step, value.to_string())
+}
+
+/// Returns the indexes from the first element with a partner to the last.
+fn span(partners: &[Option<usize>]) -> Option<RangeInclusive<usize>> {
+    Some(partners.iter().position(Option::is_some)?..=partners.iter().rposition(Option::is_some)?)
 }

@@ -4,7 +4,7 @@
 //! that has left its place is looked for among those that have arrived anywhere else. If it is not
 //! there, the handler has removed it, and its unknown data goes with it.
 
-use super::identity::{Identity, fingerprint, is_replaced, members};
+use super::identity::{Identity, fingerprint, members};
 use super::pairing::pair;
 use super::{Step, Unknown, at};
 use crate::json::{Json, loss};
@@ -29,6 +29,8 @@ struct Departure<'a> {
     path: Path<'a>,
     value: &'a Json,
     unknown: &'a Unknown<'a>,
+    /// Which step of the path is the index or the key of what has been removed, if any is.
+    element: Option<usize>,
 }
 
 #[derive(Clone)]
@@ -52,25 +54,27 @@ impl<'a> Transfer<'a> {
             self.keep(path, unknown);
             return Ok(());
         }
+        let identities = [old, new].map(Identity::of);
         match (old.content(), new.content()) {
             (Json::Array(_), Json::Array(_)) if unknown.whole.is_some() => {
                 Err(uncertain(path, unknown))
             }
             (Json::Array(old), Json::Array(new)) => self.follow_elements(path, unknown, old, new),
-            (Json::Object(_), Json::Object(_)) if !is_replaced(old, new) => {
-                let is_renamed = Identity::of(old).label != Identity::of(new).label;
+            (Json::Object(_), Json::Object(_)) if !identities[0].is_replaced_by(&identities[1]) => {
+                let is_renamed = identities[0].label != identities[1].label;
                 self.arrivals.push(Arrival {
                     path: path.to_vec(),
                     value: new,
                     is_taken: !is_renamed || !unknown.is_empty(),
                 });
                 if is_renamed && !unknown.is_empty() {
-                    self.renamed.push(Departure::new(path, unknown, old));
+                    self.renamed.push(Departure::new(path, unknown, old, None));
                 }
                 self.follow_fields(path, unknown, old, new)
             }
             _ => {
-                self.depart(path, unknown, old);
+                let has_successor = identities.iter().all(|identity| identity.has_id);
+                self.leave(path, unknown, old, has_successor.then_some(path.len() - 1));
                 self.arrive(path, new);
                 Ok(())
             }
@@ -137,10 +141,21 @@ impl<'a> Transfer<'a> {
         }
     }
 
-    /// Notes a value that has left its place.
+    /// Notes a value that has left its list or its map.
     pub(crate) fn depart(&mut self, path: &[Step<'a>], unknown: &'a Unknown<'a>, value: &'a Json) {
+        self.leave(path, unknown, value, Some(path.len() - 1));
+    }
+
+    fn leave(
+        &mut self,
+        path: &[Step<'a>],
+        unknown: &'a Unknown<'a>,
+        value: &'a Json,
+        element: Option<usize>,
+    ) {
         if !unknown.is_empty() {
-            self.departures.push(Departure::new(path, unknown, value));
+            self.departures
+                .push(Departure::new(path, unknown, value, element));
         }
     }
 
@@ -167,9 +182,9 @@ impl<'a> Transfer<'a> {
         let mut by_content = BTreeMap::<_, Vec<_>>::new();
         let mut by_label = BTreeMap::<_, Vec<_>>::new();
         for arrival in mem::take(&mut self.arrivals) {
-            let Identity { kind, label, .. } = Identity::of(arrival.value);
-            if label.is_some() && !arrival.is_taken {
-                let labelled = by_label.entry((kind, label)).or_default();
+            let identity = Identity::of(arrival.value);
+            if (identity.label.is_some() || !identity.kind.is_empty()) && !arrival.is_taken {
+                let labelled = by_label.entry(identity.name()).or_default();
                 labelled.push(arrival.clone());
             }
             let equal = by_content.entry(fingerprint(arrival.value)).or_default();
@@ -188,14 +203,24 @@ impl<'a> Transfer<'a> {
             }
             for (content, departures) in groups {
                 let identity = Identity::of(departures[0].value);
-                let namesakes = by_label.get(&(identity.kind, identity.label));
+                let namesakes = by_label.get(&identity.name());
                 match (by_content.get(&content), namesakes) {
                     (Some(arrivals), _) => self.settle(&departures, arrivals)?,
                     (None, Some(arrivals)) if identity.has_id && arrivals.len() == 1 => {
                         self.settle(&departures, arrivals)?;
                     }
-                    (None, Some(_)) => return Err(departures[0].uncertain()),
-                    (None, None) => departures.iter().for_each(|gone| self.take_apart(gone)),
+                    (None, namesakes) => {
+                        for gone in &departures {
+                            if namesakes
+                                .into_iter()
+                                .flatten()
+                                .any(|new| gone.may_be(&identity, new))
+                            {
+                                return Err(gone.uncertain());
+                            }
+                            self.take_apart(gone);
+                        }
+                    }
                 }
             }
         }
@@ -222,18 +247,41 @@ impl<'a> Transfer<'a> {
     /// The parts of a removed value may live on.
     fn take_apart(&mut self, gone: &Departure<'a>) {
         for (step, member) in members(gone.value) {
-            self.depart(&join(&gone.path, step), gone.unknown.part(step), member);
+            let path = join(&gone.path, step);
+            self.leave(&path, gone.unknown.part(step), member, gone.element);
         }
     }
 }
 
 impl<'a> Departure<'a> {
-    fn new(path: &[Step<'a>], unknown: &'a Unknown<'a>, value: &'a Json) -> Self {
+    fn new(
+        path: &[Step<'a>],
+        unknown: &'a Unknown<'a>,
+        value: &'a Json,
+        element: Option<usize>,
+    ) -> Self {
         Self {
             path: path.to_vec(),
             value,
             unknown,
+            element,
         }
+    }
+
+    /// Returns whether a namesake with other content might be this value.
+    fn may_be(&self, identity: &Identity<'a>, namesake: &Arrival<'a>) -> bool {
+        // Each element has parts of its own, and `pair` has told those of one list apart. But a
+        // label under another key suggests a move.
+        let is_counterpart = self.element.is_some_and(|index| {
+            let is_keyed = matches!(self.path[index..], [Step::Field(_)]);
+            !(is_keyed && identity.label.is_some())
+                && namesake.path.len() == self.path.len()
+                && namesake.path[..index] == self.path[..index]
+                && namesake.path[index + 1..] == self.path[index + 1..]
+        });
+        // Without a label, about half of the members must be the same.
+        let is_alike = || 2 * identity.shared(&Identity::of(namesake.value)) + 1 >= identity.len();
+        identity.has_id || !is_counterpart && (identity.label.is_some() || is_alike())
     }
 
     fn uncertain(&self) -> Error {
