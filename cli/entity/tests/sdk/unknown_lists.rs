@@ -49,6 +49,10 @@ enum Call {
         day: Entry,
         current: Entry,
     },
+    /// The first two entries swap their `n`, and their places.
+    Overtake,
+    /// Adds 1 to each `n`.
+    Count,
     Requeue,
     Finish,
     Touch {
@@ -75,6 +79,11 @@ impl Entity for Log {
                 self.days.insert(day.at, day);
                 self.current = current;
             }
+            Call::Overtake => {
+                (self.entries[0].n, self.entries[1].n) = (self.entries[1].n, self.entries[0].n);
+                self.entries.swap(0, 1);
+            }
+            Call::Count => self.entries.iter_mut().for_each(|entry| entry.n += 1),
             Call::Requeue => {
                 self.entries[0].n += 100;
                 self.entries.rotate_left(1);
@@ -164,6 +173,18 @@ fn an_entry_that_is_changed_and_moved_is_not_taken_for_dropped() {
             assert_contains(refusal, "entries.0.x: this code does not know");
         }
     }
+}
+
+#[test]
+fn entries_that_swap_their_ranks_do_not_swap_their_unknown_fields() -> Result<()> {
+    let old = |form| [0, 1, 2].map(|at| stored(form, at)).to_vec();
+    for form in [NUMBERS, SIGNED] {
+        let refusal = run(old(form), Call::Overtake).unwrap_err();
+        assert_contains(refusal, "entries.0.x: this code does not know");
+        let counted = run(old(form), Call::Count)?;
+        assert!((0..3).all(|at| counted[at]["x"] == at), "{counted}");
+    }
+    Ok(())
 }
 
 #[test]

@@ -208,13 +208,40 @@ impl<'a> Pairing<'a> {
                 self.link(from, to);
             }
         }
-        if olds.len() == news.len() {
+        if olds.len() == news.len() && !self.may_be_shuffled(olds, news, holders) {
             for (&from, &to) in olds.iter().zip(news) {
                 if self.targets[from].is_none() && self.is_edited(from, to, news, holders) {
                     self.link(from, to);
                 }
             }
         }
+    }
+
+    /// If elements without a label seem to have swapped a member, as two players swap their ranks,
+    /// they may as well have swapped their places.
+    fn may_be_shuffled(&self, olds: &[usize], news: &[usize], holders: &Holders<'a>) -> bool {
+        // For each member's place, whether all values that have left their element are in another.
+        let mut are_swapped = BTreeMap::new();
+        for (&from, &to) in olds
+            .iter()
+            .zip(news)
+            .filter(|(from, _)| self.targets[**from].is_none())
+        {
+            let old = &self.old_identities[from];
+            let new = &self.new_identities[to];
+            let shared = old.shared(new);
+            for member in old
+                .members
+                .iter()
+                .filter(|member| !new.members.contains(member))
+            {
+                let (owners, heirs) = &holders[&key(member)];
+                let is_as_close = |heir: &usize| old.shared(&self.new_identities[*heir]) >= shared;
+                *are_swapped.entry(member.0).or_insert(true) &=
+                    owners.len() == 1 && heirs.iter().any(is_as_close);
+            }
+        }
+        are_swapped.into_values().any(|are_swapped| are_swapped)
     }
 
     /// Returns whether an element was changed in its place, and resembles no other in the gap more.
