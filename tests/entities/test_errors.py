@@ -49,6 +49,28 @@ def burglar(client):
 def counts(lock):
     assert lock.opened > 0
 """
+CARD = """
+import dataclasses
+import chatroom
+
+@dataclasses.dataclass
+class Part:
+    size: int = 1
+    {inner}
+
+def copy_left(state, version):
+    return {{**state, "part": {{**state["part"], "left": state["left"]}}}}
+
+@chatroom.entity({options})
+class Card:
+    uses: int = 0
+    part: Part = dataclasses.field(default_factory=Part)
+    {fields}
+
+    def use(self, ctx) -> None:
+        self.uses += 1
+        {change}
+"""
 NEVER = RARE.replace("!= 7", "!= -1")
 GAPS = {"handler-never-succeeds:Lock.open", "invariant-not-evaluated:counts"}
 
@@ -107,6 +129,46 @@ class Errors(Project):
                 self.assertIn("error: data lost: ", said)
                 self.assertEqual(offered(said), {loss})
                 self.check(f"{new}\ntesting.accept({loss!r})", "--seeds=3", "--deny-warnings", old=SAFE + ALARM, status=0)
+
+    def test_a_field_is_lost_whatever_its_value_or_its_new_place(self) -> None:
+        def card(fields: str, change: str = "pass", inner: str = "pass", options: str = "") -> str:
+            return CARD.format(fields=fields, change=change, inner=inner, options=options)
+
+        outside, inside = card("left: int = 0", "self.left = 5"), card("", "self.part.left = 5", "left: int = 0")
+        notes = card("notes: dict[str, int] = {}", "self.notes['a'] = 1")
+        papers = "papers: chatroom.Map[int] = chatroom.Map()"
+        upgraded = card("", inner="left: int = 0", options="version=2, upgrade=copy_left")
+        for old, new, lost in [
+            (card("left: int = 100", "self.left = 0"), card("rest: int = 100"), "left"),
+            (card("left: float = 1.5", "self.left = 0.0"), card("rest: float = 1.5"), "left"),
+            (card("tags: set[int] = {1}", "self.tags.clear()"), card("rest: set[int] = {1}"), "tags"),
+            (outside, inside, "left"),
+            (inside, outside, "Part.left"),
+            (notes, card(papers), "notes"),
+            (card("unused: int = 0"), card("currency: str = 'EUR'"), None),
+            (outside, card(""), None),
+            (outside, card("", inner="other: int = 0"), None),
+            (outside, upgraded, None),
+            (notes.replace("notes:", f"{papers}; notes:"), card(papers), None),
+        ]:
+            with self.subTest(old=old, new=new):
+                said = self.check(new, "--seeds=2", old=old, status=1 if lost else 0)
+                self.assertEqual(offered(said), {f"renamed-field:Card.{lost}"} if lost else set())
+
+    def test_an_invariant_counts_however_it_is_declared(self) -> None:
+        imports = "from chatroom import testing\nfrom app import Safe\n"
+        rule = "    @testing.invariant(Safe)\n    def rule(safe): return False\n"
+        skipped = "--accept invariant-not-evaluated:rule"
+        for tests, expected in [
+            ("from chatroom.testing import at_rest as check\n@check\ndef rule(world): return False", "violates rule"),
+            ("from chatroom.testing import (\n    at_rest,\n)\nat_rest(lambda world: False)", "violates <lambda>"),
+            (f"{imports}try:\n{rule}except ImportError: pass", "violates rule"),
+            (f"{imports}try:\n    import absent\n{rule}except ImportError: pass", skipped),
+            (f"{imports}def test_safe():\n{rule}", skipped),
+        ]:
+            with self.subTest(tests):
+                files = {"app.py": SAFE, "tests/test_app.py": tests}
+                self.assertIn(expected, self.run_in(files, program(), "test", "app.py", "--seeds=1", status=1))
 
     def test_advice_fails_only_if_warnings_are_denied(self) -> None:
         source = SAFE + "        ctx.start(mail)()\n@chatroom.task\ndef mail(task):\n    if task.attempt == 1: raise OSError"

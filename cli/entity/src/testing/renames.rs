@@ -13,6 +13,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem::discriminant;
+
+type Object = serde_json::Map<String, Value>;
 
 /// Reads an item as its type, and writes it again.
 type RoundTrip = fn(&Json) -> Result<Json>;
@@ -99,23 +102,57 @@ pub(super) fn in_state(entity_type: &str, state: &Original) -> BTreeSet<String> 
     warnings
 }
 
-/// Reports each field whose data is lost, with the fields that its object lacks.
+/// Reports each field whose data is lost, with the fields that may have taken its place.
 fn compare(stored: &Value, known: &Value, report: &mut dyn FnMut(&str, &str)) {
+    let mut objects = Vec::new();
+    pair_objects(stored, known, &mut objects);
+    let added: Vec<_> = objects
+        .iter()
+        .flat_map(|(stored, known)| only_in(known, stored))
+        .collect();
+    for (stored, known) in objects {
+        let missing: Vec<_> = only_in(known, stored).collect();
+        for (name, value) in only_in(stored, known) {
+            let is_filled = has_data(&value.to_string());
+            // A default of 100 would replace a stored 0.
+            let replaces = |default: &Value| {
+                is_filled
+                    || discriminant(default) == discriminant(value)
+                        && has_data(&default.to_string())
+            };
+            // An alias has moved it.
+            let keeps = |other: &Value| json::is_spelling_of(value, other);
+            if missing.iter().any(|(_, other)| keeps(other)) {
+                continue;
+            }
+            let heirs = missing.iter().filter(|(_, default)| replaces(default));
+            let heirs: Vec<_> = heirs.map(|(name, _)| *name).collect();
+            if !heirs.is_empty() {
+                report(name, &heirs.join(" and "));
+            } else if is_filled && added.iter().any(|(own, new)| *own == name && !keeps(new)) {
+                report(name, &format!("{name} in another place"));
+            }
+        }
+    }
+}
+
+fn only_in<'a>(one: &'a Object, other: &'a Object) -> impl Iterator<Item = (&'a str, &'a Value)> {
+    let fields = one.iter().filter(|(name, _)| !other.contains_key(*name));
+    fields.map(|(name, value)| (name.as_str(), value))
+}
+
+/// Collects each stored object, with what the code writes in its place.
+fn pair_objects<'a>(
+    stored: &'a Value,
+    known: &'a Value,
+    pairs: &mut Vec<(&'a Object, &'a Object)>,
+) {
     match (stored, known) {
         (Value::Object(stored), Value::Object(known)) => {
-            let names = known.keys().map(String::as_str);
-            let missing: Vec<_> = names.filter(|name| !stored.contains_key(*name)).collect();
+            pairs.push((stored, known));
             for (name, value) in stored {
                 if let Some(known) = known.get(name) {
-                    compare(value, known, report);
-                    continue;
-                }
-                // An alias has moved it.
-                let is_moved = missing
-                    .iter()
-                    .any(|name| json::is_spelling_of(value, &known[*name]));
-                if has_data(&value.to_string()) && !missing.is_empty() && !is_moved {
-                    report(name, &missing.join(" and "));
+                    pair_objects(value, known, pairs);
                 }
             }
         }
@@ -124,10 +161,37 @@ fn compare(stored: &Value, known: &Value, report: &mut dyn FnMut(&str, &str)) {
             let kept: BTreeSet<_> = known.iter().map(Value::to_string).collect();
             for (stored, known) in stored.iter().zip(known) {
                 if !kept.contains(&stored.to_string()) {
-                    compare(stored, known, report);
+                    pair_objects(stored, known, pairs);
                 }
             }
         }
         _ => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn a_field_is_lost_whatever_its_value_or_its_new_place() {
+        for (stored, known, is_lost) in [
+            (json!({"a": 5}), json!({"b": 0}), true),
+            (json!({"a": 0}), json!({"b": 100}), true),
+            (json!({"a": false}), json!({"b": true}), true),
+            (json!({"a": []}), json!({"b": [1]}), true),
+            (json!({"a": 5, "p": {}}), json!({"p": {"a": 0}}), true),
+            (json!({"p": {"a": 5}}), json!({"a": 0, "p": {}}), true),
+            (json!({"a": 5}), json!({}), false),
+            (json!({"a": 5}), json!({"b": 5}), false),
+            (json!({"a": 0}), json!({"b": "EUR"}), false),
+            (json!({"a": 5, "p": {}}), json!({"p": {"a": 5}}), false),
+            (json!({"a": 5, "p": {}}), json!({"p": {"b": 0}}), false),
+        ] {
+            let mut is_reported = false;
+            compare(&stored, &known, &mut |_, _| is_reported = true);
+            assert_eq!(is_reported, is_lost, "{stored} {known}");
+        }
     }
 }

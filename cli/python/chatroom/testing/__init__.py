@@ -13,7 +13,8 @@ loads `test_bank.py`, `bank_test.py` and `bank_tests.py`, where `-` and `_` coun
 application's directory, and everything under a `tests` or `test` subdirectory. If the application is in a package, it
 also searches the parent directories up to the one that contains the package, or its `src`. A `test_bank.py` next to the
 application is always loaded. Any other file is loaded only if it contains a declaration, and is not next to a different
-`bank.py` that defines entities. If such a file imports a missing module, the test fails.
+`bank.py` that defines entities. If such a file imports a missing module, the test fails, as it does
+if the file skips an invariant for that reason.
 
 Declarations are also collected from every module that these files import, and from each file passed to `--tests`. The
 test fails if any other file in those places, or in the current directory's `tests`, has declarations for the

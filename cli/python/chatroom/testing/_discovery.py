@@ -6,7 +6,7 @@ import ast
 import os
 import re
 import sys
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 from .._entities.definition import is_entity
@@ -16,7 +16,12 @@ from ._suite import SUITE
 # `simulate` sets this variable to a JSON array with the places of the declarations that the worker must have.
 # Names that begin with CHATROOM_ belong to the command, which rejects those that it does not know.
 EXPECTED = "_ENTITY_TEST_DECLARATIONS"
-_DECLARATION = re.compile(r"(?:\btesting\.|@(?:\w+\.)?)(?:invariant|at_rest|workload|mock|accept)\b(?!\.)")
+_DECLARATION = re.compile(
+    r"(?:\btesting\.|@(?:\w+\.)?|\bchatroom\.testing import (?:\([^)]*|[\w, ]*)\b)"
+    r"(?:invariant|at_rest|workload|mock|accept)\b(?!\.)"
+)
+_INVARIANT = re.compile(r"(?:\w+\.)*(?:invariant\(|at_rest$)")
+_OPTIONAL_IMPORT = re.compile(r"\bexcept\b.*(?:ImportError|ModuleNotFoundError)|\bfind_spec\(")
 _ENTITY = re.compile(r"@(?:\w+\.)?entity\b")
 _USE_OF_TYPE = re.compile(r"\b(?:invariant|states|calls|get|generate)\(\s*(?:\w+\.)*[A-Z]")
 _IMPORT = re.compile(r"^\s*(?:from|import) (.*)", re.MULTILINE)
@@ -64,6 +69,24 @@ def overlooked(application: Path, type_names: Iterable[str]) -> dict[Path, str]:
         if (re.search(rf"\b(?:{names})\b", text) or may_be_only_checks) and not _is_for_another(file, application):
             files.setdefault(file, "import it in the tests, or name it with --tests")
     return files
+
+
+def skipped_invariants(application: Path) -> Iterator[tuple[Path, str]]:
+    """Yields the invariants that loading their file has passed by: for lack of a module, or in a test function."""
+    declared = {function.__name__ for function in (*SUITE.at_rest, *(each[1] for each in SUITE.invariants))}
+    for file in filter(loaded_from, test_files(application)):
+        tree = ast.parse(file.read_bytes())
+        tests = [node for node in _functions(tree) if node.name.startswith("test")]
+        for scope in [tree] if _OPTIONAL_IMPORT.search(_text(file)) else tests:
+            for node in _functions(scope):
+                # A decorator below the declaration may have given the function another name.
+                is_invariant = node.decorator_list and _INVARIANT.match(ast.unparse(node.decorator_list[-1]))
+                if is_invariant and node.name not in declared:
+                    yield file, node.name
+
+
+def _functions(scope: ast.AST) -> list[ast.FunctionDef]:
+    return [node for node in ast.walk(scope) if isinstance(node, ast.FunctionDef)]
 
 
 def declared_here(application: Path, callers: set[str]) -> list[str]:

@@ -26,7 +26,7 @@ from .._entities.warning import NamedWarning
 from .._startup import restore_path
 from ._deadline import DEADLINE, Killed
 from ._debugger import DEBUGGER, NoDebugger
-from ._discovery import EXPECTED, load_tests, overlooked
+from ._discovery import EXPECTED, load_tests, overlooked, skipped_invariants
 from ._explain import explain
 from ._files import REFUSED, watch_files
 from ._forks import FORKS
@@ -153,7 +153,7 @@ def _answer_all(new: Version, simulator: _Simulator) -> None:
     outside = Outside(new, old)
     new.activate()
     _check_declarations(new)
-    warnings = Warnings([*outside.warnings, *_unloaded_files(new, old)])
+    warnings = Warnings([*outside.warnings, *_unloaded(new, old)])
     current = _Run(new, old, simulator, "0", outside, warnings, is_rehearsal=is_rehearsal)
     suites = [new.suite] if old is None else [new.suite, old.suite]
     CONNECTIONS.are_shared = any(suite.declarations for suite in suites)
@@ -182,11 +182,15 @@ def _answer_all(new: Version, simulator: _Simulator) -> None:
         simulator.flush()
 
 
-def _unloaded_files(new: Version, old: Version | None) -> Iterator[NamedWarning]:
+def _unloaded(new: Version, old: Version | None) -> Iterator[NamedWarning]:
     for file, remedy in overlooked(new.file, new.code.types).items():
         if old is None or not old.has_loaded(file):
             path = os.path.relpath(file)
             yield NamedWarning("unused-declaration", path, f"{path} has declarations, and was not loaded: {remedy}")
+    for file, name in skipped_invariants(new.file):
+        text = f"importing {os.path.relpath(file)} did not declare the invariant {name}"
+        remedy = "install what it needs, or move it to the top level"
+        yield NamedWarning("invariant-not-evaluated", name, f"{text}: {remedy}")
 
 
 def _configure(line: str) -> bool:
