@@ -6,9 +6,12 @@ import tempfile
 import textwrap
 import unittest
 from pathlib import Path
+from unittest import mock
 
 from tests.support import ENVIRONMENT, ROOT, Servers, program
 from tests.support.releases import TIMEOUT, Grid, package, released_program
+
+from chatroom import testing
 
 
 class TestOldPackage(unittest.TestCase):
@@ -87,3 +90,9 @@ class TestOldPackage(unittest.TestCase):
 class TestOldServers(TestOldPackage):
     def setUp(self):
         self.program, self.path = released_program(), str(ROOT / "cli/python")
+
+
+class TestOldProgram(unittest.TestCase):
+    def test_simulate_refuses_a_program_that_has_no_sandbox(self):
+        with mock.patch("shutil.which", return_value=str(released_program())):
+            self.assertRaisesRegex(RuntimeError, "without a sandbox", testing.simulate, "app.py")

@@ -120,6 +120,13 @@ impl Rehearsal {
     #[track_caller]
     fn summary(self, seeds: u64) -> String {
         let Self(mut command) = self.with("--seeds").with(seeds.to_string());
+        let version = Command::new(command.get_program())
+            .arg("--version")
+            .output();
+        assert!(
+            !version.is_ok_and(|version| version.stdout.starts_with(b"chatroom 0.1.")),
+            "{command:?} would run the application without a sandbox: expected version 0.2 or later"
+        );
         let output = match command.output() {
             Ok(output) => output,
             Err(error) => panic!(

@@ -137,6 +137,8 @@ def _program() -> str:
     program = shutil.which("chatroom", path=scripts) or shutil.which("chatroom")
     if program is None:
         raise RuntimeError(f"the program `chatroom` is missing: expected it in {scripts} or on the PATH")
+    if subprocess.run([program, "--version"], capture_output=True, check=False).stdout.startswith(b"chatroom 0.1."):
+        raise RuntimeError(f"{program} would run the application without a sandbox: expected version 0.2 or later")
     return program
 
 
