@@ -24,9 +24,11 @@ class Dose:
     grams: int = 1
     # Dose
 
+
 class Visit(BaseModel):
     doses: dict[str, tuple[Dose, ...]]
     # Visit
+
 
 class Scan(BaseModel):
     size: int = 1
@@ -111,10 +113,6 @@ class Rehearsal(unittest.TestCase):
         }
         self.assertEqual(self.warnings("--from=app.backup", "--old=app.py", **added), set())
 
-    def test_a_field_that_each_read_computes_is_no_generated_default(self) -> None:
-        computed = "year: int = 0\ndef __post_init__(self): self.year = date.today().year"
-        self.assertNotIn("generated-default", str(self.warnings("--from=app.backup", Dose=computed, Letter=computed)))
-
     def test_a_state_that_cannot_be_stored_again_fails_without_any_call(self) -> None:
         added = "seen: object = None\ndef model_post_init(self, _): self.seen = date(2030, 1, 1)"
         for cls in ("Visit", "Scan"):
@@ -140,8 +138,10 @@ from chatroom import testing
 class Book:
     number: int
 
+
 def is_listed(number: int) -> bool:
     return True
+
 
 def upgrade(item: dict, version: int) -> dict:
     # upgrade

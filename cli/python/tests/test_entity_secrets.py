@@ -4,6 +4,7 @@
 # ruff: noqa: FA100, RUF012
 
 import dataclasses
+import functools
 import html
 import itertools
 import json
@@ -17,7 +18,7 @@ from test_entity_round_trip import Keeping, application, loaded, stored
 import pydantic
 from generated import SECRET, Cents, Masked, Sealed, seal, unseal, unseal_strictly
 from pydantic import AfterValidator, BaseModel, BeforeValidator, Field, PlainSerializer
-from typing_extensions import TypedDict
+from typing_extensions import NotRequired, TypedDict
 
 import chatroom
 from chatroom._entities.definition import type_of
@@ -137,6 +138,82 @@ class Encrypted(Keeping):
         self.assert_comes_back(note)
         self.assertNotIn(SECRET, stored(Note, note))
 
+    def test_fields_that_newer_code_has_added_survive_beside_a_secret(self):
+        def classes(*more):
+            inner = dataclasses.make_dataclass("Inner", [("part", Sealed), *more])
+            return inner, pydantic.create_model("Outer", inner=(inner, ...))
+
+        (_, old), (inner, new) = classes(), classes(("credit", int, 0))
+        kind = type_of(application(old, {}))
+        state = kind.dump(kind.load(stored(new, new(inner=inner(SECRET, 50))), unknown := {}), unknown)
+        self.assertEqual(loaded(new, state).inner, inner(SECRET, 50))
+
+    def test_further_fields_and_those_that_an_outer_validator_opens_are_encrypted(self):
+        class Open(BaseModel, extra="allow"):
+            __pydantic_extra__: dict[str, Sealed]
+
+        class Inner(BaseModel):
+            part: Annotated[str, PlainSerializer(seal)]
+
+        class Outer(BaseModel):
+            inner: Annotated[Inner, BeforeValidator(lambda data: {"part": unseal(dict(data)["part"])})]
+
+        optional = TypedDict("Optional", {"part": NotRequired[Sealed]})
+        for kind, value in [(Open, Open(a=SECRET)), (Outer, Outer(inner={"part": SECRET})), (optional, {"part": SECRET})]:
+            with self.subTest(kind):
+                self.assertNotIn(SECRET, state := stored(kind, value))
+                self.assertEqual(loaded(kind, state), value)
+
+    def test_an_upgrade_may_encrypt_a_field(self):
+        def upgrade(state, _):
+            state["kept"]["part"] = seal(state["kept"]["part"])
+            return state
+
+        old, new = next(holders(str)), next(holders(Sealed))
+        self.assertEqual(loaded(new, stored(old, old(part=SECRET)), version=2, upgrade=upgrade).part, SECRET)
+
+    def test_a_model_that_contains_itself_does_not_take_exponential_time(self):
+        class Node(BaseModel):
+            name: Annotated[str, AfterValidator(lambda name: name.strip())] = ""
+            below: "list[Node]" = []
+            show = pydantic.model_serializer(mode="wrap")(lambda self, inner: {**inner(self), "name": self.name})
+
+        tree = functools.reduce(lambda node, _: Node(below=[node]), range(20), Node())
+        self.assertEqual(loaded(Node, stored(Node, tree)), tree)
+
+    def test_a_callback_gets_the_value_however_it_was_replied(self):
+        hidden = dataclasses.make_dataclass("Hidden", [("part", Annotated[str, Field(exclude=True)])])
+        for hint, value, target in [(Sealed, SECRET, "Source"), (Sealed, SECRET, None), (hidden, hidden(SECRET), None)]:
+            for handler in ("now", "later"):
+                with self.subTest(hint=hint, target=target, handler=handler):
+                    self.assertEqual(self.replied(hint, value, target, handler), [value])
+
+    def replied(self, hint, value, target, handler):
+        results = []
+
+        @chatroom.entity
+        class Source:
+            def ask(self, ctx) -> None:
+                getattr(ctx.send(target or Source, "b", then=self.hear), handler)()
+
+            def hear(self, ctx, result: chatroom.Result[hint]) -> None:
+                results.append(result.value)
+
+            def now(self, ctx) -> hint:
+                return value
+
+            def later(self, ctx) -> hint:
+                ctx.after(1).answer(ctx.defer())
+                return chatroom.LATER
+
+            def answer(self, ctx, token: str) -> None:
+                ctx.reply(token, value)
+
+        harness = chatroom.Harness(Source)
+        harness.get(Source, "a").ask()
+        harness.advance(2)
+        return results
+
 
 class Hidden(Keeping):
     def test_results_and_events_lack_what_the_state_has(self):
@@ -163,3 +240,10 @@ class Hidden(Keeping):
         for kind in holders(Annotated[str, Field(exclude=True)]):
             self.keep(kind, holding(kind, SECRET))
             self.assertRaises((AttributeError, KeyError), part_of, self.keeper.show())
+
+    def test_an_error_shows_no_field(self):
+        for kind in holders(Masked):
+            hint = Annotated[list[kind], Field(max_length=1)] if issubclass(kind, dict) else list[int]
+            with self.assertRaises(ValueError) as raised:
+                self.keep(hint, [holding(kind, SECRET)] * 2)
+            self.assertNotIn(SECRET, str(raised.exception))

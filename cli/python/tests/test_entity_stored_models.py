@@ -323,6 +323,17 @@ class Derived(Keeping):
                 with self.assertRaisesRegex(ValueError, r"kept\._compiled"):
                     self.change(lambda rule: setattr(rule, "_compiled", None))
 
+    def test_a_change_after_which_the_hook_would_stop_early_is_refused(self) -> None:
+        @dataclasses.dataclass
+        class Name:
+            text: str
+
+            def __post_init__(self) -> None:
+                self.initial = self.text[0]
+
+        self.keep(Name, Name("ann"))
+        self.assertRaisesRegex(ValueError, r"kept\.initial", self.change, lambda name: setattr(name, "text", ""))
+
     def test_a_derived_index_refers_to_the_stored_items(self) -> None:
         class Deck(BaseModel):
             cards: list[Card]
@@ -349,6 +360,11 @@ class Constraints(Keeping):
                     with self.assertRaisesRegex(ValueError, "kept.part: .* greater than 0, got -1"):
                         self.change(lambda it: (it if isinstance(it, dict) else vars(it)).update(part=-1))
             self.assertRaisesRegex(ValueError, r"items\['a'\]\[2\]: .* greater than 0", self.keep, list[hint], [1, 1, -1])
+
+    def test_a_model_may_limit_all_its_strings(self) -> None:
+        kind = model(list[Optional[str]], str_max_length=1)
+        self.keep(kind, kind(part=["a", None]))
+        self.assertRaisesRegex(ValueError, r"kept.part\[2\]", self.change, lambda kept: kept.part.append("ab"))
 
     def test_what_was_stored_before_a_constraint_may_stay_but_not_grow(self) -> None:
         @chatroom.entity
@@ -480,6 +496,27 @@ class EarlierData(unittest.TestCase):
         self.assertEqual((new.remaining, new.owner, new.body, new.tags, new.limit), (30, "&amp;", "&lt;", ["a", "b"], 1))
         self.assertGreater(new.size, 0)
         self.assertNotIn("text", kind.dump(instance, unknown))
+
+    def test_a_validator_around_an_object_may_rename_its_field(self) -> None:
+        def rename(data: Any) -> Any:
+            return {"value": 100, "remaining": data["left"]} if "left" in data else data
+
+        class Gift(Card):
+            value: int = 0
+
+        renamed = Annotated[Gift, pydantic.BeforeValidator(rename)]
+        self.assertEqual(self.read(model(list[renamed]), {"part": [{"left": 30}]}).part[0].remaining, 30)
+        self.assertEqual(self.read(pydantic.RootModel[renamed], {"left": 30}).root.remaining, 30)
+
+    def test_an_enum_may_know_an_earlier_value(self) -> None:
+        class Spelling(enum.Enum):
+            NEW = "new"
+
+            @classmethod
+            def _missing_(cls, _: object) -> Any:
+                return cls.NEW
+
+        self.assertIs(self.read(model(Spelling), {"part": "old"}).part, Spelling.NEW)
 
     def test_a_field_is_unreadable_rather_than_its_default_if_its_migration_fails(self) -> None:
         class Account(BaseModel):

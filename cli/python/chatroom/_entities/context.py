@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 from . import maps, protocol, schedule, wire
 from .background_tasks import Task, function_of
 from .codec import INFERRED, STRING, marks, unchecked
-from .definition import E, EntityType, type_of
+from .definition import E, EntityType, Handler, type_of
 from .events import EntityEvent
 from .proxy import Invocation, Sender
 from .scope import Scope
@@ -32,6 +32,8 @@ else:
 
 
 LATER = _Later()
+# In a token, this separates the id of a call from its handler.
+_WHOLE = " to "
 """What a handler returns after `Context.defer`, whatever the annotated type of its reply."""
 
 
@@ -327,21 +329,28 @@ class Context:
         with self._scope.lock:
             self._check_allowed(protocol.Defer)
             self._is_deferred = True
-        return self.id
+        # Only the token can tell `reply` that a callback waits for what output would hide.
+        task = self._scope.task
+        return f"{self.id}{_WHOLE}{task.handler}" if self._kind.handlers[task.handler].would_hide(task) else self.id
 
     def reply(self, token: str, value: object = None) -> None:
         """Replies to a deferred call. Does nothing if that call has already been answered.
 
-        `reply` does not check the value against the deferring handler's return annotation. The client or callback that
+        `reply` need not check the value against the deferring handler's return annotation. The client or callback that
         receives the value checks its type.
         """
-        token = wire.name(token, "token")
-        data = INFERRED.encode(value, None)
-        self._add(protocol.Reply(token, protocol.OK, marks.dumps(data, "reply")))
+        token, handler = self._deferred(token)
+        text = marks.dumps(INFERRED.encode(value, None), "reply") if handler is None else handler.dump_whole(value)
+        self._add(protocol.Reply(token, protocol.OK, text))
+
+    def _deferred(self, token: str) -> tuple[str, Handler | None]:
+        """Returns the id of a deferred call, and its handler if the caller wants the whole result."""
+        call, _, handler = wire.name(token, "token").partition(_WHOLE)
+        return call, self._kind.handlers.get(handler)
 
     def refuse(self, token: str, reason: str) -> None:
         """Answers a deferred call with `Refused`. The effects of the handler that deferred it remain."""
-        self._add(protocol.Reply(wire.name(token, "token"), protocol.REFUSED, wire.reason(reason)))
+        self._add(protocol.Reply(self._deferred(token)[0], protocol.REFUSED, wire.reason(reason)))
 
     def _add(self, effect: protocol.Effect) -> None:
         with self._scope.lock:

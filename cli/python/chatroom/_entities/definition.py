@@ -231,7 +231,7 @@ def _result_codec(parameter: str, hints: dict[str, Any], in_clear: Sequence[str]
     hint = hints.get(parameter, Result if parameter == "result" else Any)
     if (typing.get_origin(hint) or hint) is not Result:
         return None
-    stored = Stored(lambda builder: builder.field((*typing.get_args(hint), Any)[0], parameter), in_clear)
+    stored = Stored(lambda builder: builder.field((*typing.get_args(hint), Any)[0], parameter), in_clear, reads_output=True)
     # A callback that wants no value need not wait for new code when the handler begins to return one.
     return ANY if stored.parts is NONE else Whole(stored)
 
@@ -460,6 +460,8 @@ class EntityType:
         if state:
             data = self._loads(state, self.name)
             is_exact = marks.take_exact(data)
+            if is_exact and self._upgrade is not None and type(data) is dict and data.get(_VERSION) != self.version:
+                data, is_exact = marks.spread(data), False
             data = self.upgraded(data)
         items = {}
         for name, codec in self.maps.items():

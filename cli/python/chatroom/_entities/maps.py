@@ -74,6 +74,7 @@ class Versioned(Whole):
         if type(version) is not int or not 1 <= version <= self._version:
             raise wire.expected(f"a version up to {self._version}", version)
         if version < self._version and self._upgrade is not None:
+            data, is_exact = marks.spread(data) if is_exact else data, False
             try:
                 upgraded = infer(self._upgrade(data, version))
             except Exception as error:

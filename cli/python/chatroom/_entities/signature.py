@@ -86,6 +86,7 @@ class Signature:
         self.returns = INFERRED if returns is Any else builder.field(returns, place)
         # Whether the result may hold more than is shown.
         self._has_whole_result = builder.has_checks or builder.has_details
+        self._hides = builder.hides
         self._positional = [each.name for each in parameters if each.kind is each.POSITIONAL_OR_KEYWORD]
         # Python can't pass a further argument with one of these names.
         self._taken = {parameter.name for parameter in leading if parameter.kind is not parameter.POSITIONAL_ONLY}
@@ -103,10 +104,14 @@ class Signature:
     def _from_client(self) -> Stored[_Parameters]:
         return self._storing(Role.CLIENT)
 
-    def _storing(self, role: Role) -> Stored[_Parameters]:
+    @functools.cached_property
+    def _by_name(self) -> Stored[_Parameters]:
+        return self._storing(Role.STORED, reads_output=True)
+
+    def _storing(self, role: Role, *, reads_output: bool = False) -> Stored[_Parameters]:
         """Many handlers get only input, so only others must have parameters that can be stored."""
         try:
-            return Stored(self._build, self._in_clear, role)
+            return Stored(self._build, self._in_clear, role, reads_output=reads_output)
         except TypeError as error:
             raise Mismatch(str(error)) from None
 
@@ -116,7 +121,7 @@ class Signature:
 
     @functools.cached_property
     def _whole_result(self) -> Whole:
-        return Whole(Stored(lambda builder: builder.field(self._result_hint, self.place), self._in_clear))
+        return Whole(Stored(lambda builder: builder.field(self._result_hint, self.place), self._in_clear, reads_output=True))
 
     def check_stored(self) -> None:
         """Raises `TypeError` unless the arguments and the result can be stored."""
@@ -198,8 +203,15 @@ class Signature:
             if not task.arguments.startswith(protocol.TYPED):
                 return wire.dumps(for_anyone(self.returns, value), "")
         elif self._has_whole_result and task.arguments.startswith(protocol.WHOLE):
-            return marks.dumps(self._whole_result.encode(value, None), "")
+            return self.dump_whole(value)
         return marks.dumps(self.returns.encode(value, None), "")
+
+    def would_hide(self, task: protocol.Task) -> bool:
+        """Returns whether the caller has asked for the whole result, and output would keep some of it back."""
+        return self._hides and task.origin == protocol.ENTITY and task.arguments.startswith(protocol.WHOLE)
+
+    def dump_whole(self, value: object) -> str:
+        return marks.dumps(self._whole_result.encode(value, None), "")
 
     def _begin(self, opening: str, text: str) -> str:
         return wire.bounded(opening + text[1:], protocol.MAX_PAYLOAD, self.place)
@@ -261,7 +273,7 @@ class Signature:
     def check_passed(self, text: str) -> str:
         """Checks JSON that a handler passes as the function's arguments, and returns what is stored for them."""
         try:
-            arguments = self.load_passed(text)
+            arguments = self._load(self._by_name.parts if self.has_checks else self.parameters, text)
         except Mismatch as error:
             raise error.within(self.place) from None
         if not self.has_checks:

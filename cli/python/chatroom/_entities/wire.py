@@ -49,9 +49,19 @@ class Mismatch(ValueError):
         return f"{self.path.lstrip('.')}: {self.args[0]}" if self.path else str(self.args[0])
 
 
+class _Brief(reprlib.Repr):
+    def repr_instance(self, value: Any, level: int) -> str:
+        """An error reaches the caller, who must not see the fields that a class hides."""
+        is_record = hasattr(type(value), "__dataclass_fields__") or hasattr(type(value), "model_fields")
+        return f"{type(value).__name__}(...)" if is_record else super().repr_instance(value, level)
+
+
+_BRIEF = _Brief()
+
+
 def expected(what: str, found: object, path: str = "") -> Mismatch:
     """Returns the error for a wrong value."""
-    return Mismatch(f"expected {what}, got {reprlib.repr(found)}", path)
+    return Mismatch(f"expected {what}, got {_BRIEF.repr(found)}", path)
 
 
 def is_name(text: str) -> bool:

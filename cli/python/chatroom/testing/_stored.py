@@ -73,11 +73,8 @@ def write_back(
     def read(text: str) -> dict[str, Any]:
         return decoded(read_state(kind, text, None, may_defer))
 
-    reread = read(written)
+    read(written)
     fields = _varying(decoded(instance), read, state)
-    if fields:
-        # What a validator computes anew at each read is no default: storing it does not make it stable.
-        fields -= _varying(reread, read, written)
     remedy = "give it a constant default, or derive it from the stored data in an `upgrade`"
     return [
         NamedWarning(
@@ -93,11 +90,7 @@ def check_task(name: str, signature: Signature, arguments: str) -> list[NamedWar
     """Finds the arguments that differ between a task's attempts. A handler's don't matter, since only one run counts."""
     read = functools.partial(inspecting, signature.load_passed)
     try:
-        first = read(arguments)
-        fields = _varying(first, read, arguments)
-        if fields:
-            written = inspecting(signature.dump_arguments, (), first)
-            fields -= _varying(read(written), read, written)
+        fields = _varying(read(arguments), read, arguments)
     except (Exception, NetworkUse):  # noqa: BLE001 (the attempt itself reports arguments that it can't read)
         return []
     remedy = "give it a constant default until the pending tasks have ended"

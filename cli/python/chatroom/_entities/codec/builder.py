@@ -27,7 +27,7 @@ from .iterables import use_lists_in
 from .models import Model, Output
 from .pairs import Pair, Paired
 from .restoring import Constructor, RestoredFields
-from .scalars import FLOAT, NONE, SCALARS, Choice, Flags, Number
+from .scalars import FLOAT, NONE, SCALARS, STRING, Choice, Flags, Number
 from .stored_models import Atom, Binary, StoredModel
 from .texts import text_codec
 from .unions import ChosenByPydantic, Union
@@ -71,8 +71,11 @@ INFERRED_WHOLE = _Inferred(Role.STORED)
 
 @functools.lru_cache(maxsize=1024)
 def _codec_for_class(kind: type, inferred: _Inferred) -> Codec | None:
-    is_plain = issubclass(kind, (*SCALARS, list, tuple, set, frozenset, dict))
-    if issubclass(kind, enum.Enum) or dataclasses.is_dataclass(kind) or (is_pydantic_type(kind) and not is_plain):
+    is_plain = issubclass(kind, (*SCALARS, list, tuple, set, frozenset, dict)) and inferred.role is not Role.SHOWN
+    # The fields of a `NamedTuple` may have serializers.
+    fields = hints.of_class(kind).values() if issubclass(kind, tuple) else ()
+    is_row = any(is_pydantic_type(item) for hint in fields for item in declarations.metadata_in(hint))
+    if issubclass(kind, enum.Enum) or dataclasses.is_dataclass(kind) or is_row or (is_pydantic_type(kind) and not is_plain):
         return Builder(inferred.role, unbound=inferred).codec(kind)
     return next(filter(None, (text_codec(base, is_shown=inferred.role is Role.SHOWN) for base in kind.__mro__)), None)
 
@@ -106,6 +109,8 @@ class _Scope(NamedTuple):
     # The model at whose fields it is, and its configuration. Their data is as pydantic writes it.
     model: Any = None
     config: dict[str, Any] | None = None
+    # The constraints that the model puts on each string.
+    lengths: Sequence[Any] = ()
     # Whether the field's class stores it through its serializer, and whether `in_clear` names a field around it.
     is_paired: bool = False
     in_clear: bool = False
@@ -123,12 +128,19 @@ class Builder:
 
     `in_clear` names the fields that are stored by their types even if they have a serializer and a validator.
     `unbound` is the codec for a type variable that has no value.
-    With `reads_output`, data lacks the excluded fields, and has those with a serializer as that has written them.
+    With `reads_output`, data may have a field as its serializer has written it, and with `is_partial` lack an excluded one.
     """
 
     def __init__(
-        self, role: Role = Role.STORED, in_clear: Sequence[str] = (), *, unbound: Codec = ANY, reads_output: bool = False
+        self,
+        role: Role = Role.STORED,
+        in_clear: Sequence[str] = (),
+        *,
+        unbound: Codec = ANY,
+        reads_output: bool = False,
+        is_partial: bool = False,
     ) -> None:
+        self._is_partial = is_partial
         self._role, self._in_clear, self._unbound, self._reads_output = role, in_clear, unbound, reads_output
         self._is_stored = role in (Role.STORED, Role.CLIENT)
         self._scope = _Scope()
@@ -144,6 +156,8 @@ class Builder:
         self.has_decimals = False
         # Whether output may say less than stored data, even without checks.
         self.has_details = False
+        # Whether output has a serializer, or leaves out a field.
+        self.hides = False
         # Whether a reader must run some of the application's code, to decrypt a field or to derive an attribute.
         self.needs_validators = False
 
@@ -176,7 +190,7 @@ class Builder:
         except TypeError as error:
             raise TypeError(f"{place}: {error}") from None
 
-    def _paired(self, plain: Codec, hint: Any, place: str) -> Codec:
+    def _paired(self, plain: Codec, hint: Any, place: str, *, may_be_bare: bool = False) -> Codec:
         """Heeds a serializer and a validator in the annotation of a field, unless its class does."""
         if self._role is not Role.STORED or self._scope.is_paired or isinstance(plain, Atom):
             return plain
@@ -184,7 +198,7 @@ class Builder:
         if hooks is None or not hooks.validates:
             return plain
         self.has_checks = True
-        pair = Pair(plain, place, self._scope.in_clear, may_be_bare=self._reads_output)
+        pair = Pair(plain, place, self._scope.in_clear, may_be_bare=may_be_bare or self._reads_output)
         return Paired(plain, pair, Validation(hooks, {}, self._read_model).whole_site())
 
     def _read_model(self, kind: Any, data: Any, unknown: Unknown) -> Any:
@@ -201,6 +215,8 @@ class Builder:
         as_values = bool(config.get("use_enum_values"))
         if as_values and typing.get_origin(hint) is Literal:
             return Choice(typing.get_args(hint), as_values=True)
+        if hint is str and self._role is Role.STORED:
+            return self._limited(STRING, str, self._scope.lengths, ())
         if hint in (bytes, bytearray):
             return Binary(self._pydantic_type(hint), hint)
         if hint is timedelta or (as_values and isinstance(hint, enum.EnumMeta)):
@@ -275,8 +291,12 @@ class Builder:
         # What such a validator hands to pydantic has not been through the codecs of the parts.
         is_parsed = any(is_parser(item) or type(item).__name__ == "WrapValidator" for item in checks)
         known, is_within_parser = dict(self._known), self._scope.is_parsed or is_parsed
+        afters = [item for item in metadata if is_converter(item) and not is_parser(item)]
+        limits, later = limits_of(metadata)
+        # A field's own limit replaces the model's.
+        lengths = () if any(hasattr(item, "min_length") or hasattr(item, "max_length") for item in limits) else self._scope.lengths
         try:
-            with self._within(is_parsed=is_within_parser):
+            with self._within(is_parsed=is_within_parser, later=[*afters, *self._scope.later], lengths=lengths):
                 codec = self.codec(plain)
         except TypeError:
             if not has_constraints(metadata):
@@ -288,7 +308,7 @@ class Builder:
         # Pydantic runs some validators of a class even on an instance.
         bare = Any if declarations.has_record(outline := outline_of(plain, 0)) else outline
         if self._role is Role.STORED:
-            return self._limited(codec, bare, *limits_of(metadata))
+            return self._limited(codec, bare, limits, later)
         if self._role is Role.CLIENT:
             is_own = self._scope.config is None and not self._scope.is_validated_later
             own = [item for item in metadata if not declarations.chooses(item)]
@@ -316,6 +336,7 @@ class Builder:
         if not self._is_stored:
             model = Model(hint, mode)
             self.has_decimals |= model.has_decimals
+            self.hides |= model.hides
             return self._output(model, hint) if self._role is Role.SHOWN else model
         if isinstance(hint, type) and hasattr(hint, "model_fields"):
             return self._known.get(hint) or self._stored_model(hint)
@@ -331,7 +352,7 @@ class Builder:
 
     def _output(self, plain: Codec, hint: Any) -> Codec:
         self.has_checks = True
-        return Output(plain, lambda: Builder(reads_output=True).field(hint, hints.title_of(hint)))
+        return Output(plain, lambda: Builder(reads_output=True, is_partial=True).field(hint, hints.title_of(hint)))
 
     def _stored_model(self, kind: Any) -> Codec:
         if self._scope.config is None:
@@ -343,17 +364,18 @@ class Builder:
         if hooks.fields:
             self._aliases.update(declarations.aliases_in(kind))
         config = {**kind.model_config, "defer_build": False}
-        lengths = {word: config[f"str_{word}"] for word in ("min_length", "max_length") if config.get(f"str_{word}")}
+        limits = {word: config[f"str_{word}"] for word in ("min_length", "max_length") if config.get(f"str_{word}")}
+        lengths = pydantic().Field(**limits).metadata
         declared = {}
         for name, field in kind.model_fields.items():
-            metadata = [pydantic().Field(**lengths)] if lengths and field.annotation is str else []
-            metadata += field.metadata
-            hint = Annotated[(field.annotation, *metadata)] if metadata else field.annotation
+            hint = Annotated[(field.annotation, *field.metadata)] if field.metadata else field.annotation
             declared[name] = hint, dataclasses.field(default_factory=default_of(field) or dataclasses.MISSING)
-        with self._within(model=kind, config=config, in_clear=False, is_validated_later=False):
+        with self._within(model=kind, config=config, lengths=lengths, in_clear=False, is_paired=False, is_validated_later=False):
             self._add_fields(model, hooks, declared)
             if config.get("extra") == "allow":
-                model.extra = self.codec(declarations.extra_of(kind))
+                hint = (*typing.get_args(declarations.extra_of(kind)), Any, Any)[1]
+                item = self._paired(self.codec(hint), hint, f"{kind.__name__}.__pydantic_extra__", may_be_bare=True)
+                model.extra = Dict(STRING, item)
         return codec
 
     def _add_record(self, key: object, record: records.Record, validation: Validation | None) -> Codec:
@@ -386,6 +408,7 @@ class Builder:
         assigned = declarations.assigned_by_hooks(kind, hooks) if isinstance(fields, RestoredFields) else set()
         for name, (hint, default) in declared.items():
             place, excluded = f"{kind.__name__}.{name}", declarations.exclusion(kind, name, hint)
+            self.hides |= isinstance(fields, ShownFields) and bool(excluded or fields.serialized)
             if isinstance(fields, ShownFields) and excluded is True:
                 continue
             is_paired = name in paired or isinstance(record, StoredModel)
@@ -401,7 +424,7 @@ class Builder:
             # A `TypedDict` does not see the marks within postponed annotations.
             marks = hints.qualifiers(hint)
             is_optional = "NotRequired" in marks or ("Required" not in marks and name in getattr(kind, "__optional_keys__", ()))
-            if is_optional or (excluded and (self._reads_output or isinstance(fields, ShownFields))):
+            if is_optional or (excluded and (self._is_partial or isinstance(fields, ShownFields))):
                 fields.optional.add(name)
 
     def _defaulting(self, codec: Codec, default: Callable[[], Any] | None) -> Codec:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import dis
+import numbers
 import re
-import reprlib
 from collections.abc import Callable, Collection, Sequence
 from contextvars import ContextVar
 from typing import Annotated, Any, NamedTuple, TypeVar
@@ -26,7 +26,7 @@ _KEYWORDS = (
 # The items of `Annotated` that limit a value have one of these attributes.
 _LIMITS = (
     "gt", "ge", "lt", "le", "multiple_of", "min_length", "max_length", "pattern", "max_digits", "decimal_places",
-    "uuid_version",
+    "uuid_version", "ascii_only",
 )
 # More than the usual ratio of two units.
 _MAGNIFICATION = 1 << 20
@@ -52,7 +52,7 @@ def limits_of(metadata: Sequence[Any]) -> tuple[list[Any], list[Any]]:
     """Returns the constraints in an `Annotated`, and the validators that may change a value after it has met them."""
     limits, later = [], []
     for item in (part for each in metadata for part in (each.metadata if is_pydantic_field(each) else [each])):
-        if type(item).__name__ == "Predicate" or any(getattr(item, name, None) is not None for name in _LIMITS):
+        if type(item).__name__ in ("Predicate", "Not") or any(getattr(item, name, None) is not None for name in _LIMITS):
             limits.append(item)
         elif limits and is_converter(item) and not is_parser(item):
             later.append(item)
@@ -218,18 +218,19 @@ class Limited(Wrapper):
             self._check(value)
         except (ValueError, TypeError) as error:
             first = error.errors()[0] if hasattr(error, "errors") else {"type": "", "msg": str(error)}
-            if not self._is_tolerated(value, (self, repr(data)), first["type"]):
-                # A text may be a password.
-                shown = "" if isinstance(value, (str, bytes)) else f", got {reprlib.repr(value)}"
+            if not self._is_tolerated(value, first["type"]):
+                # The error reaches the caller, and anything else may hold a password.
+                shown = f", got {value!r}" if isinstance(value, numbers.Number) else ""
                 raise Violation(first["msg"] + shown) from None
         return data
 
-    def _is_tolerated(self, value: Any, violation: object, problem: str) -> bool:
+    def _is_tolerated(self, value: Any, problem: str) -> bool:
         # Pydantic does not check a default either.
         if value is None or (self._default and not difference(value, self._default())):
             return True
         if (tolerance := _TOLERANCE.get()) is None:
             return False
+        violation = self, repr(unchecked(self.plain.encode, value, None))
         if tolerance.is_total:
             tolerance.violations.add(violation)
         return violation in tolerance.violations or self._is_about_input(value, problem)
@@ -237,13 +238,17 @@ class Limited(Wrapper):
     def _is_about_input(self, value: Any, problem: str) -> bool:
         """The length of a password does not hold for its hash, nor a limit in euros for cents."""
         is_text = isinstance(value, (str, bytes))
-        if (is_text and self._is_assigned) or ("pattern" in problem and (self._later or self._is_recased)):
+        # A validator such as `strip` may shorten a text, or take its shape away.
+        is_lost = problem in ("string_pattern_mismatch", "string_too_short") or (is_text and problem == "too_short")
+        if (is_text and self._is_assigned) or (is_lost and self._later) or ("pattern" in problem and self._is_recased):
             return True
         if not self._later:
             return False
         try:
             return _converts(value, _adapter(Any, self._later).validate_python)
-        except Exception:  # noqa: BLE001 (a parser of text need not expect its own output, but a number is just wrong)
+        except ValueError:
+            return False
+        except Exception:  # noqa: BLE001 (it may need the other fields, as a hash needs its salt)
             return is_text
 
     def passes(self, items: Collection[Any]) -> bool:

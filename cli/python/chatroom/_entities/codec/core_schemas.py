@@ -15,6 +15,7 @@ _CHILDREN = (
     "definitions", "lax_schema", "strict_schema", "json_schema", "python_schema", "arguments_schema",
 )
 _TABLES = ("model-fields", "dataclass-args", "typed-dict")
+EXCLUDING = ("serialization_exclude", "serialization_exclude_if")
 _CASES = ("to_lower", "to_upper", "strip_whitespace")
 # The words of a node, or of its configuration, by which validation changes a value that has the right type.
 NORMALIZING = ("post_init", "custom_init", *_CASES, *(f"str_{word}" for word in _CASES))
@@ -92,6 +93,10 @@ def validates(node: Node) -> bool:
     return bool(own_function(node)) or any(node.get(word) or node.get("config", {}).get(word) for word in NORMALIZING)
 
 
+def _parses(node: Node) -> bool:
+    return bool(node.get("custom_init") or (own_function(node) and node["type"] != "function-after"))
+
+
 def model_of(node: Node) -> Any:
     """Returns the class of a model's node, or of one of the model's own validators around that."""
     if node["type"] == "model":
@@ -134,12 +139,14 @@ class Hooks:
         self.serializes = any(map(serializes, whole))
         # Whether it may take a field from data that lacks the field's key.
         paths = (field.get("validation_alias", "") for field in self.fields.values())
-        self.parses = any(not isinstance(path, str) for path in paths) or any(
-            node.get("custom_init") or (own_function(node) and node["type"] != "function-after") for node in self.around
-        )
+        self.parses = any(not isinstance(path, str) for path in paths) or any(map(_parses, whole))
+        # The fields whose data a validator sees before their type does.
+        self.parsed = set(self.fields) if self.parses else self._fields_with(_parses)
         # The fields that have validators of their own, those that a serializer writes, and those that hold JSON text.
         self.validated = self._fields_with(validates)
         self.serialized = self._fields_with(serializes)
+        # Such a validator may also undo the serializer of a model in the field.
+        self.serialized |= {name for name in self.validated | self.parsed if self._has_lone_serializer(name)}
         self.serialized_within = self.serialized - self._fields_with(serializes, is_shallow=True)
         self.quoted = self._fields_with(lambda node: node["type"] == "json")
 
@@ -154,6 +161,11 @@ class Hooks:
             return self.inner
         table = {word: item for word, item in self.inner.items() if word != "ref"}
         return {**table, "fields": fields if isinstance(table["fields"], dict) else list(fields.values())}
+
+    def _has_lone_serializer(self, name: str) -> bool:
+        models = [node for node in map(self._resolve, nodes_of(self.fields[name])) if model_of(node)]
+        parts = [list(nodes_of(model)) for model in models]
+        return any(any(map(serializes, nodes)) and not any(map(validates, nodes)) for nodes in parts)
 
     def _resolve(self, node: Node) -> Node:
         return self._named.get(node.get("schema_ref"), node)

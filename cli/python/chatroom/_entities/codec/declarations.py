@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from typing import Annotated, Any, TypeVar
 
 from .. import hints
-from ..defaults import assigned_attributes
+from ..defaults import assigned_attributes, is_generated_init
 from .adapters import adapter_for, is_pydantic_type, is_serializer, pydantic
 from .core_schemas import Hooks, hooks_of, model_of, nodes_of, own_function
 
@@ -43,10 +43,11 @@ def metadata_in(hint: Any, depth: int = DEPTH) -> Iterator[Any]:
 
 
 def without_options(hint: Any) -> Any:
-    """Keeps only the constraints of a field's `Field`. Pydantic warns of the rest, such as an alias, outside a class."""
+    """Leaves out what pydantic takes only within a class: `NotRequired`, and all of a `Field` but its constraints."""
     if typing.get_origin(hint) is not Annotated:
-        return hint
+        return without_options(typing.get_args(hint)[0]) if hints.qualifiers(hint) else hint
     plain, *items = typing.get_args(hint)
+    plain = without_options(plain)
     items = [part for item in items for part in (item.metadata if hints.is_pydantic_field(item) else [item])]
     return Annotated[(plain, *items)] if items else plain
 
@@ -92,8 +93,7 @@ def assigned_by_hooks(kind: Any, hooks: Hooks | None) -> set[str]:
     functions += [getattr(function, "__wrapped__", None) for function in functions]
     functions += map(own_function, hooks.around if hooks else ())
     is_own = not kind.__init__.__qualname__.startswith("BaseModel") and not hasattr(kind, "__is_pydantic_dataclass__")
-    is_generated = getattr(getattr(kind.__init__, "__code__", None), "co_filename", "") == "<string>"
-    return assigned_attributes(kind, [*functions, *([kind.__init__] if is_own and not is_generated else [])])
+    return assigned_attributes(kind, [*functions, *([kind.__init__] if is_own and not is_generated_init(kind.__init__) else [])])
 
 
 def later_validators(kind: Any, name: str) -> list[Any]:

@@ -21,10 +21,16 @@ def note(value: object, attributes: Mapping[str, Any]) -> None:
         _READ[id(value)] = snapshot(attributes)
 
 
-def check(value: object, attributes: Mapping[str, Any], derived: Mapping[str, Any]) -> None:
-    """Raises if a reader, who derives `derived`, would lose a change. What nobody has touched may follow the fields."""
+def check(value: object, attributes: Mapping[str, Any], derived: Mapping[str, Any], *, is_complete: bool) -> None:
+    """Raises if a reader, who derives `derived`, would lose a change.
+
+    What nobody has touched since it was read may follow the fields, unless the hooks now fail before they are complete.
+    """
     for name in sorted({*attributes, *derived}):
-        if not any(_agree(name, attributes, other) for other in (derived, _READ.get(id(value), derived))):
+        if _agree(name, attributes, derived):
+            continue
+        read = _READ.get(id(value))
+        if not (is_complete and read is not None and _agree(name, attributes, read)):
             problem = "expected what the class derives from its fields, since only fields are stored"
             raise Violation(f"{problem}: declare it as a field, or compute it in a property", f".{name}")
 

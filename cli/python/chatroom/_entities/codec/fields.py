@@ -6,6 +6,7 @@ import copy
 import dataclasses
 import functools
 from collections.abc import Callable, Collection
+from contextvars import ContextVar
 from typing import Any
 
 from ..hints import is_pydantic_field
@@ -14,6 +15,13 @@ from . import marks
 from .base import Codec, Extra, Schema, Schemas, Unknown, Wrapper
 from .pairs import PLAIN, SHOWN
 from .scalars import SCALARS
+
+# Counts the fields that stored data has lacked. A validator further out may know where they are.
+GAPS = ContextVar("chatroom.gaps", default=0)
+
+
+def note_gap() -> None:
+    GAPS.set(GAPS.get() + 1)
 
 
 class Fields:
@@ -46,6 +54,7 @@ class Fields:
                 if name in data:
                     values[name] = codec.decode(data[name], unknown)
                 elif name in self.defaults:
+                    note_gap()
                     values[name] = self.defaults[name]()
                 elif name not in self.optional:
                     raise Mismatch(f"missing, expected {codec.name}")
@@ -59,12 +68,14 @@ class Fields:
         extra = Extra(rest)
         extra.missing = tuple(name for name in self.codecs if name not in present)
         unknown[id(owner)] = owner, extra
+        if extra.missing:
+            note_gap()
 
     def _with_tags(self, data: dict[str, Any]) -> dict[str, Any]:
         """Passes on to each pair what the mark of its key says."""
         tagged = dict(data)
         for key, item in data.items():
-            if key in self.paired and marks.has(key, marks.VERBATIM | marks.PARSED) and not marks.is_tagged(item):
+            if key in self.paired and marks.holds(key, marks.VERBATIM | marks.PARSED, item) and not marks.is_tagged(item):
                 tagged[key] = marks.tagged(PLAIN if marks.has(key, marks.VERBATIM) else SHOWN, item)
         return tagged
 

@@ -79,6 +79,19 @@ def has(key: str, mark: int) -> bool:
     return type(key) is Key and bool(key.marks & mark)
 
 
+def holds(key: str, mark: int, item: Any) -> bool:
+    """Returns whether a key has a mark, and its data has not been replaced since."""
+    return type(key) is Key and bool(key.marks & mark) and key.item == item
+
+
+def spread(data: Any) -> Any:
+    """Returns exact data with a mark on each key instead, which will not hold for what an `upgrade` replaces."""
+    if type(data) is dict:
+        items = map(spread, data.values())
+        return {marked(key, VERBATIM, item): item for key, item in zip(data, items)}
+    return list(map(spread, data)) if type(data) is list else data
+
+
 def with_mark(mark: int, data: dict[str, Any], keys: Collection[str]) -> dict[str, Any]:
     return {marked(key, mark, item) if key in keys else key: item for key, item in data.items()}
 

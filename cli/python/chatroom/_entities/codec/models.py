@@ -11,9 +11,9 @@ from ..hints import title_of
 from ..wire import expected, spell
 from . import marks
 from .adapters import adapter_for, checking, dump, pydantic, schema_of
-from .base import REFERENCE, Codec, Extra, Schema, Schemas, Unknown, Wrapper
-from .core_schemas import is_decimal, nodes_of
-from .parts import layout_of, parts_of, rewrite
+from .base import REFERENCE, Codec, Schema, Schemas, Unknown, Wrapper
+from .core_schemas import EXCLUDING, is_decimal, nodes_of, serializes
+from .parts import layout_of, rewrite, unknown_fields
 from .scalars import Number
 
 _UNORDERED = ("set", "frozenset", "any")
@@ -40,6 +40,7 @@ class Model(Codec):
         self.name = f"a valid {title_of(hint)}"
         nodes = list(nodes_of(self._adapter.core_schema))
         self.has_decimals = any(map(is_decimal, nodes))
+        self.hides = any(serializes(node) or any(map(node.get, EXCLUDING)) for node in nodes)
         # Whether its output has no set to sort, and no key to rename.
         self._is_plain = not any(node["type"] in _UNORDERED or not _RENAMING.isdisjoint(node) for node in nodes)
 
@@ -56,22 +57,8 @@ class Model(Codec):
                 value = self._validate(spell(exact), is_open=unknown is not None)
         if " :" in text:
             rewrite(value, data, _unset_defaults)
-
-        def keep_unknown(part: Any, data: Any) -> Any:
-            layout = layout_of(type(part))
-            if unknown is None or type(data) is not dict or (layout and data.keys() <= layout.names.keys()):
-                return data
-            known = parts_of(part, data)
-            if known is not None and (extra := Extra({key: item for key, item in data.items() if key not in known})):
-                # A model also counts what an alias or a validator has filled.
-                filled = {*getattr(part, "model_fields_set", ()), *data}
-                keys = layout.keys if layout else {}
-                extra.missing = tuple(name for name, key in keys.items() if filled.isdisjoint([name, key]))
-                unknown[id(part)] = part, extra
-            return data
-
         if unknown is not None:
-            rewrite(value, data, keep_unknown)
+            unknown.update(unknown_fields(value, data))
         return value
 
     def _validate(self, text: str, *, is_open: bool) -> Any:
@@ -89,6 +76,9 @@ class Model(Codec):
             raise expected(f"an instance of {title_of(self._hint)}", value)
         with checking(self.name):
             return dump(self._adapter.serializer, value, is_output=True, is_final=self._is_plain and not _WANTS_MARKS.get())
+
+    def as_key(self) -> Codec | None:
+        return self if self._mode == "serialization" else None
 
     def schema(self, schemas: Schemas) -> Schema:
         def renamed(part: Any) -> Any:

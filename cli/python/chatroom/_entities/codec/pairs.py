@@ -7,15 +7,16 @@ value back. The writer reads its data as a reader would, and adds a tag if the t
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextvars import ContextVar
 from dataclasses import dataclass
 from datetime import date
 from typing import Any, NamedTuple
 
 from ..wire import Mismatch
 from . import marks
-from .base import Codec, Unknown, Wrapper
+from .base import Codec, Extra, Unknown, Wrapper
 from .constraints import Violation, is_unchecked
-from .parts import difference
+from .parts import difference, unknown_fields, with_unknown
 
 # The labels of the tags. `SHOWN` is never stored: it says that output may be in either form.
 PLAIN, SERIALIZED, SHOWN = "plain", "serialized", "shown"
@@ -27,6 +28,28 @@ class Site(NamedTuple):
     show: Callable[[Any], Any]
     # Each runs more validators than the last, and says whether it skips the `after` validators.
     parsers: Sequence[tuple[Callable[[Any], Any], bool]]
+
+
+# The parser for each data that has been seen within the outermost pair. Each pair reads its data several times, which
+# would take exponential time if it is nested in itself.
+_RECOGNIZED: ContextVar[dict[object, int | None] | None] = ContextVar("chatroom.recognized", default=None)
+
+
+def _remembering(function: Callable[..., Any], *arguments: Any) -> Any:
+    known = _RECOGNIZED.get()
+    token = _RECOGNIZED.set({} if known is None else known)
+    try:
+        return function(*arguments)
+    finally:
+        _RECOGNIZED.reset(token)
+
+
+def _keep_unknown(value: Any, data: Any, shown: Any, unknown: dict[int, tuple[object, Extra]]) -> None:
+    """Records the keys in serialized data that are no fields, unless the serializer writes them itself."""
+    own = unknown_fields(value, shown)
+    for key, (part, extra) in unknown_fields(value, data).items():
+        if key not in own:
+            unknown[key] = part, extra
 
 
 def _attempt(function: Callable[..., Any], *arguments: Any) -> Any:
@@ -66,28 +89,37 @@ class Pair:
             value = _attempt(self.plain.decode, data, unknown)
             if not _failed(value):
                 return value
-        return self._recognize(site, data, unknown, is_serialized=label == SERIALIZED)[0]
+        return _remembering(self._read, site, data, unknown, label == SERIALIZED)
 
-    def _recognize(self, site: Site, data: Any, unknown: Unknown, *, is_serialized: bool = False) -> tuple[Any, int]:
-        """Returns the value of data in either form, and the mark with which a worker of 0.1.6 gets the same."""
-        found: Unknown = None if unknown is None else {}
-        plain = self._unparsed(data) if is_serialized else _attempt(self.plain.decode, data, found)
+    def _read(self, site: Site, data: Any, unknown: Unknown, is_serialized: bool = False) -> Any:
+        if (parser := self._parser_of(site, data, is_serialized)) is None:
+            return self.plain.decode(data, unknown)
+        value = site.parsers[parser][0](data)
+        if unknown is not None and type(data) in (dict, list):
+            _keep_unknown(value, data, _attempt(site.show, value), unknown)
+        return value
+
+    def _parser_of(self, site: Site, data: Any, is_serialized: bool = False) -> int | None:
+        """Returns the number of the parser that data needs, or None if it is plain."""
+        known, key = _RECOGNIZED.get(), (id(self), marks.spell(data), is_serialized)
+        assert known is not None
+        if key not in known:
+            known[key] = self._recognize(site, data, is_serialized)
+        return known[key]
+
+    def _recognize(self, site: Site, data: Any, is_serialized: bool) -> int | None:
+        plain = self._unparsed(data) if is_serialized else _attempt(self.plain.decode, data, {})
         is_touched = is_rejected = False
-        for parse, is_early in site.parsers if data is not None or _failed(plain) else ():
+        for number, (parse, _) in enumerate(site.parsers if data is not None or _failed(plain) else ()):
             value = _attempt(parse, data)
             is_rejected |= _failed(value)
             is_touched |= _differ(value, plain)
             if not _failed(value) and _differ(value, plain) and self._undoes(site, parse, value):
-                return value, marks.PARSED if is_early else 0
+                return number
         if is_serialized and not is_touched:
             raise Mismatch("expected a validator that undoes the serializer through which it was stored")
-        if not (_failed(plain) or is_serialized) and (not is_touched or self._is_plain(site, plain, is_rejected)):
-            if unknown is not None and found:
-                unknown.update(found)
-            return plain, marks.VERBATIM
-        if _failed(value):
-            raise value
-        return value, 0
+        is_plain = not (_failed(plain) or is_serialized) and (not is_touched or self._is_plain(site, plain, data, is_rejected))
+        return None if is_plain else len(site.parsers) - 1
 
     def _unparsed(self, shown: Any) -> Any:
         """Returns the value that the serializer's output stands for if no validator runs."""
@@ -99,26 +131,29 @@ class Pair:
         shown = _attempt(site.show, value)
         return not _failed(shown) and _differ(value, self._unparsed(shown)) and not _differ(value, _attempt(parse, shown))
 
-    def _is_plain(self, site: Site, value: Any, is_rejected: bool) -> bool:
+    def _is_plain(self, site: Site, value: Any, data: Any, is_rejected: bool) -> bool:
         """Returns whether data that fits the type can't be ciphertext, although the validators change or reject it."""
         if _failed(shown := _attempt(site.show, value)):
             return False
         if not _differ(value, unparsed := self._unparsed(shown)):
             # A serializer may leave alone what is encrypted already, perhaps with a key that is now lost.
             return not (is_rejected and isinstance(value, (str, bytes)))
-        return _failed(_attempt(self.plain.decode, shown, {})) or self._only_masks(site, value, shown, unparsed)
+        return _failed(_attempt(self.plain.decode, shown, {})) or self._only_masks(site, data, shown, unparsed)
 
-    def _only_masks(self, site: Site, value: Any, shown: Any, unparsed: Any) -> bool:
+    def _only_masks(self, site: Site, plain: Any, shown: Any, unparsed: Any) -> bool:
         """Returns whether no validator makes anything of the serializer's output."""
         results = [_attempt(parse, shown) for parse, _ in site.parsers]
         if any(not _failed(result) and _differ(result, unparsed) for result in results):
             return False
         # A check that rejects both forms may have come after the decryption.
-        validate = site.parsers[-1][0]
-        return not (_failed(results[-1]) and _failed(_attempt(lambda: validate(self.plain.encode(value, None)))))
+        return not (_failed(results[-1]) and _failed(_attempt(site.parsers[-1][0], plain)))
 
     def write(self, site: Site, value: Any, unknown: Unknown) -> tuple[Any, int]:
-        """Returns the data for a value, and the mark for its key."""
+        """Returns the data for a value, and the mark with which a worker of 0.1.6 reads it."""
+        written: tuple[Any, int] = _remembering(self._write, site, value, unknown)
+        return written
+
+    def _write(self, site: Site, value: Any, unknown: Unknown) -> tuple[Any, int]:
         try:
             plain = self.plain.encode(value, unknown)
         except Violation:
@@ -128,11 +163,14 @@ class Pair:
         if _failed(plain) or not (self.in_clear or value is None or is_unchecked()):
             shown = site.show(value)
             if _differ(value, unparsed := self._unparsed(shown)):
-                read = _attempt(self._recognize, site, shown, {})
-                if not _failed(read) and not _differ(value, read[0]):
-                    return (shown, read[1]) if self.writes_bare else (self._tagged(SERIALIZED, shown), 0)
+                is_direct = not _differ(value, _attempt(site.parsers[0][0], shown))
+                if is_direct or not _differ(value, _attempt(self._read, site, shown, None)):
+                    parser = 0 if is_direct else self._parser_of(site, shown)
+                    mark = marks.PARSED if parser is not None and site.parsers[parser][1] else 0
+                    shown = with_unknown(value, shown, unknown) if unknown else shown
+                    return (shown, mark) if self.writes_bare else (self._tagged(SERIALIZED, shown), 0)
                 is_harmless = _failed(plain) or self.is_nested or _is_format(value, shown)
-                if not (is_harmless or self._only_masks(site, value, shown, unparsed)):
+                if not (is_harmless or self._only_masks(site, plain, shown, unparsed)):
                     raise Mismatch(
                         "expected validators that give back exactly what its serializer was given, since the two may "
                         f"encrypt it. If it is no secret, give the entity type or task in_clear=[{self.place!r}]"
@@ -142,8 +180,7 @@ class Pair:
         if self.may_be_bare and value is not None:
             if is_unchecked():
                 return marks.tagged(PLAIN, plain), 0
-            read = _attempt(self._recognize, site, plain, {})
-            if _failed(read) or _differ(value, read[0]):
+            if _attempt(self._parser_of, site, plain) is not None:
                 return self._tagged(PLAIN, plain), 0
         return self._tagged(PLAIN, plain) if marks.is_tagged(plain) else plain, marks.VERBATIM
 

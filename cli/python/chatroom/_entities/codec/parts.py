@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Iterator
 from datetime import datetime, time
 from typing import Any, NamedTuple
 
+from .base import Extra
 from .scalars import SCALARS
 from .texts import suffix_of
 
@@ -50,7 +51,7 @@ def _layout_of(kind: type) -> Layout | None:
 layout_of: Callable[[type], Any] = functools.lru_cache(maxsize=1024)(_layout_of)
 
 
-def parts_of(value: Any, data: dict[str, Any]) -> dict[str, Any] | None:
+def _parts_of(value: Any, data: dict[str, Any]) -> dict[str, Any] | None:
     """Returns the parts of a value by their keys in its data, if it can tell them."""
     if layout := layout_of(type(value)):
         parts = {key: getattr(value, name, None) for key, name in layout.names.items()}
@@ -79,13 +80,43 @@ def rewrite(
         if (layout := layout_of(type(part))) and layout.is_root:
             return walk(part.root, data)
         if type(data) is dict:
-            if not visited.isdisjoint(map(type, data.values())) and (parts := parts_of(part, data)):
+            if not visited.isdisjoint(map(type, data.values())) and (parts := _parts_of(part, data)):
                 data = {key: walk(parts[key], item) if key in parts else item for key, item in data.items()}
         elif type(data) is list and isinstance(part, sequences) and len(part) == len(data):
             data = data if visited.isdisjoint(map(type, data)) else list(map(walk, part, data))
         return visit(part, data)
 
     return walk(value, data)
+
+
+def unknown_fields(value: Any, data: Any) -> dict[int, tuple[object, Extra]]:
+    """Returns what pydantic has ignored in the data from which it has made a value."""
+    unknown: dict[int, tuple[object, Extra]] = {}
+
+    def visit(part: Any, data: Any) -> Any:
+        layout = layout_of(type(part))
+        if type(data) is not dict or (layout and data.keys() <= layout.names.keys()):
+            return data
+        known = _parts_of(part, data)
+        if known is not None and (extra := Extra({key: item for key, item in data.items() if key not in known})):
+            # A model also counts what an alias or a validator has filled.
+            filled = {*getattr(part, "model_fields_set", ()), *data}
+            keys = layout.keys if layout else {}
+            extra.missing = tuple(name for name, key in keys.items() if filled.isdisjoint([name, key]))
+            unknown[id(part)] = part, extra
+        return data
+
+    rewrite(value, data, visit)
+    return unknown
+
+
+def with_unknown(value: Any, data: Any, unknown: dict[int, tuple[object, Extra]]) -> Any:
+    """Returns what pydantic has written, with the unknown fields that the parts of a value were read with."""
+
+    def add(part: Any, data: Any) -> Any:
+        return {**unknown[id(part)][1], **data} if id(part) in unknown and type(data) is dict else data
+
+    return rewrite(value, data, add)
 
 
 def snapshot(part: Any) -> Any:

@@ -118,7 +118,7 @@ class Dataclass(Row):
     def decode(self, data: Any, unknown: Unknown) -> Any:
         value = object.__new__(self.kind)
         fields = self.fields.decode(data, unknown, value)
-        attributes = self._deriving and self._attributes(self._deriving.derive(fields, data, is_reading=True))
+        attributes = self._deriving and self._attributes(self._deriving.derive(fields, data, is_reading=True)[0])
         self._fill(value, fields)
         if attributes:
             vars(value).update({name: item for name, item in attributes.items() if name not in vars(value)})
@@ -148,9 +148,10 @@ class Dataclass(Row):
 
     def _check_attributes(self, value: Any, data: Any) -> None:
         fields = {name: getattr(value, name) for name in self.fields.codecs}
-        twin = self._deriving and self._deriving.derive(fields, data, is_reading=False)
+        twin, is_complete = self._deriving.derive(fields, data, is_reading=False) if self._deriving else (None, True)
         # The setter of a property may keep a field under another name.
-        derived.check(value, self._attributes(value), {**self._attributes(twin), **self._attributes(self.make(fields))})
+        expected = {**self._attributes(twin), **self._attributes(self.make(fields))}
+        derived.check(value, self._attributes(value), expected, is_complete=is_complete)
 
     def _attributes(self, value: Any) -> dict[str, Any]:
         """Returns those that are neither fields nor cached properties."""

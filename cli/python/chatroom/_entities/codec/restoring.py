@@ -15,11 +15,11 @@ from typing import Any
 from ..wire import Mismatch, expected
 from . import marks
 from .base import Codec, Extra, Unknown
-from .fields import Deferred, Fields
+from .fields import GAPS, Deferred, Fields, note_gap
 from .pairs import PLAIN, SERIALIZED, SHOWN, Pair, Site
 from .parts import difference, snapshot
 from .scalars import Choice
-from .validation import DERIVING, LENIENT, Run, Stage, Validation
+from .validation import DERIVING, LENIENT, RAW, Run, Stage, Validation
 
 _ABSENT: Any = object()
 # A field that no validator can read would otherwise be tried twice as often at each level above it.
@@ -36,9 +36,10 @@ class Constructor:
         twin, fields = object.__new__(self._kind), self._kind.__dataclass_fields__
         for name, item in run.given.items():
             object.__setattr__(twin, name, item)
-        # A check that has passed on input may fail later, for example as time passes.
-        with contextlib.suppress(Exception):
+        try:
             twin.__init__(**{name: item for name, item in run.given.items() if fields[name].init})
+        except Exception:  # noqa: BLE001 (a check that has passed on input may fail later, for example as time passes)
+            run.has_stopped = True
         return twin
 
 
@@ -59,6 +60,7 @@ class RestoredFields(Fields):
         self._parses = self._hooks is not None and self._hooks.parses
         self._supplies = self._hooks is None or self._hooks.validates or self._parses
         self.has_validators = self._supplies or bool(self._hooks and self._hooks.validated)
+        self._parsed = self._hooks.parsed if self._hooks else set()
         self._pairs: dict[str, Pair] = {}
 
     def add_pair(self, name: str, plain: Codec, pair: Pair) -> None:
@@ -79,7 +81,10 @@ class RestoredFields(Fields):
                 rest[key] = item
                 continue
             try:
-                values[name] = self.codecs[name].decode(item, unknown)
+                if name in self._parsed:
+                    values[name] = self.decode_parsed(name, data, item, unknown)
+                else:
+                    values[name] = self.codecs[name].decode(item, unknown)
             except Mismatch as error:
                 # Pydantic does not check defaults, as in `count: int = None`.
                 if name in self.defaults and (default := self.defaults[name]()) == item:
@@ -100,6 +105,29 @@ class RestoredFields(Fields):
             unknown[id(owner)] = owner, Extra()
         return values, rest
 
+    def decode_parsed(self, name: str, data: Any, item: Any, unknown: Unknown) -> Any:
+        """Reads a field. If an object in it lacks something, this class's validators may know where that is."""
+        codec, gaps = self.codecs[name], GAPS.get()
+        found: Unknown = None if unknown is None else {}
+        value = codec.decode(item, found)
+        if (lacked := GAPS.get() - gaps) and not _IS_REPAIRING.get():
+            try:
+                others = dict.fromkeys(self.codecs.keys() - {name})
+                twin = self._validation.run(RAW, Run(self._without_tags(data) if type(data) is dict else data, others))
+            except Mismatch:
+                if any(extra and extra.missing for _, extra in (found or {}).values()):
+                    raise
+            else:
+                if (migrated := _field_of(twin, name)) != item:
+                    GAPS.set(gaps)
+                    again: Unknown = None if unknown is None else {}
+                    other = codec.decode(migrated, again)
+                    if GAPS.get() - gaps < lacked:
+                        value, found = other, again
+        if unknown is not None and found:
+            unknown.update(found)
+        return value
+
     def complete(self, values: dict[str, Any], rest: dict[str, Any], unknown: Unknown, owner: object) -> dict[str, Any]:
         """Returns all fields in their order, and records the unknown ones."""
         if rest:
@@ -109,6 +137,8 @@ class RestoredFields(Fields):
         for name, codec in self.codecs.items():
             if name not in values and name not in self.defaults and name not in self.optional:
                 raise Mismatch(f"missing, expected {codec.name}", f".{name}")
+        for _ in self.defaults.keys() - values.keys():
+            note_gap()
         present = [name for name in self.codecs if name in values or name in self.defaults]
         return {name: values[name] if name in values else self.defaults[name]() for name in present}
 
@@ -116,7 +146,8 @@ class RestoredFields(Fields):
         if self._hooks is None or _IS_REPAIRING.get():
             return False
         # Most such errors come from a union that tries its members.
-        return self._parses or name in self._hooks.validated or not isinstance(self.codecs[name], Choice)
+        is_literal = isinstance(codec := self.codecs[name], Choice) and not codec.is_enum
+        return self._parses or name in self._hooks.validated or not is_literal
 
     def _repair(
         self, data: dict[str, Any], values: dict[str, Any], rest: dict[str, Any], errors: dict[str, Mismatch]
@@ -170,17 +201,17 @@ class RestoredFields(Fields):
                 with contextlib.suppress(Mismatch):
                     values[name] = self.codecs[name].decode(seen[key], {})
 
-    def derive(self, values: dict[str, Any], data: Any, *, is_reading: bool) -> Any:
-        """Returns an object that the class's hooks have completed from these fields, or None if they fail.
+    def derive(self, values: dict[str, Any], data: Any, *, is_reading: bool) -> tuple[Any, bool]:
+        """Returns an object that the class's hooks have completed from these fields, and whether they ran to their end.
 
         A reader lets what they derive refer to the fields themselves, and puts back those that they change in place.
         """
         copies = snapshot(values)
+        run = Run(self._without_tags(data) if type(data) is dict else {}, dict(values) if is_reading else copies)
         try:
-            data = self._without_tags(data) if type(data) is dict else {}
-            return self._validation.run(DERIVING, Run(data, dict(values) if is_reading else copies))
+            return self._validation.run(DERIVING, run), not run.has_stopped
         except Mismatch:
-            return None
+            return None, False
         finally:
             if is_reading:
                 values.update({name: item for name, item in copies.items() if difference(item, values[name])})
@@ -212,7 +243,7 @@ class RestoredFields(Fields):
 
     def _without_tags(self, data: dict[str, Any]) -> dict[str, Any]:
         labels = PLAIN, SERIALIZED, SHOWN
-        return {key: marks.untag(item, labels)[1] if key in self.paired else item for key, item in data.items()}
+        return {key: marks.untag(item, labels)[1] for key, item in data.items()}
 
     def _site(
         self, name: str, values: dict[str, Any], data: Callable[[], dict[str, Any]], wrong: Collection[str]

@@ -167,6 +167,7 @@ class Choice(Codec):
     def __init__(self, values: Iterable[Any], *, as_values: bool = False) -> None:
         self._pairs = [(value, value.value if isinstance(value, enum.Enum) else value) for value in values]
         self._written = self._pairs
+        self.is_enum = isinstance(values, enum.EnumMeta)
         if as_values:
             self._pairs = [(data, data) for _, data in self._pairs]
             # Pydantic leaves the member in a default or an assignment. That of a `StrEnum` equals its value.

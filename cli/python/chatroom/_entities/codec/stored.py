@@ -38,8 +38,15 @@ def infer(value: object) -> Any:
 class Stored(Generic[T]):
     """Has what `build` makes, such as a codec, and does what must be done once around its use."""
 
-    def __init__(self, build: Callable[[Builder], T], in_clear: Sequence[str] = (), role: Role = Role.STORED) -> None:
-        self.builder = builder = Builder(role, in_clear)
+    def __init__(
+        self,
+        build: Callable[[Builder], T],
+        in_clear: Sequence[str] = (),
+        role: Role = Role.STORED,
+        *,
+        reads_output: bool = False,
+    ) -> None:
+        self.builder = builder = Builder(role, in_clear, reads_output=reads_output)
         self.parts = build(builder)
         # A worker of 0.1.6 runs validators unless marks stop it: one for the whole value, or else one for each field.
         self._is_exact = builder.has_checks and not builder.needs_validators

@@ -120,6 +120,8 @@ class StoredModel(Row):
 
     def _root(self, data: Any, unknown: Unknown) -> Any:
         try:
+            if self.validation.hooks.parses:
+                return self.fields.decode_parsed("root", data, data, unknown)
             return self.fields.codecs["root"].decode(data, unknown)
         except Mismatch as error:
             try:
@@ -129,7 +131,8 @@ class StoredModel(Row):
 
     def _fill(self, value: Any, data: Any, unknown: Unknown) -> None:
         fields, rest = self.fields.restore(data, unknown, value)
-        given, extra = set(fields), {} if self._has_empty_extra else None
+        given = set(fields)
+        extra: dict[str, Any] | None = {} if self._has_empty_extra else None
         if marks.Key in map(type, data):
             given.difference_update(map(self.fields.names.get, unset := marks.unset_keys(data)))
             if rest and unknown is None:
@@ -162,15 +165,15 @@ class StoredModel(Row):
     def with_private(self, value: Any, data: Any = None) -> Any:
         """Gives a model that has been read its private attributes."""
         if self._private:
-            _set(value, "__pydantic_private__", self._derived(value, data, is_reading=True))
+            _set(value, "__pydantic_private__", self._derived(value, data, is_reading=True)[0])
             derived.note(value, value.__pydantic_private__)
         return value
 
-    def _derived(self, value: Any, data: Any, *, is_reading: bool) -> dict[str, Any]:
+    def _derived(self, value: Any, data: Any, *, is_reading: bool) -> tuple[dict[str, Any], bool]:
         fields = {name: item for name, item in vars(value).items() if name in self.fields.codecs}
-        twin = self.fields.derive(fields, data, is_reading=is_reading) if self.derives else None
+        twin, is_complete = self.fields.derive(fields, data, is_reading=is_reading) if self.derives else (None, True)
         vars(value).update(fields)
-        return getattr(twin, "__pydantic_private__", None) or self._private_defaults(value)
+        return getattr(twin, "__pydantic_private__", None) or self._private_defaults(value), is_complete
 
     def _private_defaults(self, value: Any) -> dict[str, Any]:
         defaults: dict[str, Any] = {}
@@ -219,7 +222,8 @@ class StoredModel(Row):
             raise Mismatch(f"missing, expected {self.fields.codecs[missing[0]].name}", f".{missing[0]}")
         data = self._encode(value, unknown)
         if self._private:
-            derived.check(value, value.__pydantic_private__ or {}, self._derived(value, data, is_reading=False))
+            private, is_complete = self._derived(value, data, is_reading=False)
+            derived.check(value, value.__pydantic_private__ or {}, private, is_complete=is_complete)
         # A library may attach what its own `==` ignores, such as the id of a request.
         if (name := self._attached(value)) and not _is_equal(self.decode(data, {}), value):
             raise Violation(f"expected only the fields that {self._title} declares", f".{name}")

@@ -10,7 +10,18 @@ from typing import Any, NamedTuple
 from ..wire import Mismatch
 from .adapters import checking, dump
 from .base import Unknown
-from .core_schemas import NORMALIZING, Hooks, Node, classes_of, core, map_children, model_of, own_function, rebuilding
+from .core_schemas import (
+    EXCLUDING,
+    NORMALIZING,
+    Hooks,
+    Node,
+    classes_of,
+    core,
+    map_children,
+    model_of,
+    own_function,
+    rebuilding,
+)
 from .pairs import Site
 
 # Takes the class and the data of a nested model, which must not be validated again.
@@ -21,7 +32,7 @@ _CONSTRAINTS = frozenset([
     "gt", "ge", "lt", "le", "multiple_of", "min_length", "max_length", "pattern", "max_digits", "decimal_places",
     "now_op", "str_min_length", "str_max_length",
 ])
-_EXCLUDING = ("serialization_exclude", "serialization_exclude_if")
+_PASSING = ("function-before", "function-wrap", "function-after", "default", "nullable", "list", "dict")
 
 
 class Stage(NamedTuple):
@@ -35,9 +46,12 @@ class Stage(NamedTuple):
     is_lenient: bool = False
     # Whether its own `before` validators run, which only prepare data.
     has_befores: bool = True
+    # Whether fields keep their data as the `before` validators leave it.
+    is_raw: bool = False
 
 
 LENIENT = Stage(has_afters=True, has_whole=True, is_lenient=True)
+RAW = Stage(has_afters=False, has_whole=True, is_raw=True)
 DERIVING = LENIENT._replace(has_befores=False)
 
 
@@ -49,6 +63,8 @@ class Run:
         # The data as the class's `before` validators have left it.
         self.seen = data
         self.failed: set[str] = set()
+        # Whether a hook of the class has raised before its end.
+        self.has_stopped = False
 
 
 _RUN: ContextVar[Run] = ContextVar("chatroom.run")
@@ -83,7 +99,7 @@ class Validation:
     @functools.cached_property
     def _serializer(self) -> Any:
         hooks = self.hooks
-        fields = {name: _without(field, _EXCLUDING) for name, field in hooks.fields.items()}
+        fields = {name: _without(field, EXCLUDING) for name, field in hooks.fields.items()}
         around = [_without(node, ["serialization"]) for node in hooks.around]
         return self._compile(core().SchemaSerializer, _nest(around, hooks.with_fields(fields)), hooks.definitions)
 
@@ -133,6 +149,8 @@ class Validation:
         return {**field, "schema": schema, "validation_alias": [[self._keys.get(name, name)], *paths, [name]]}
 
     def _derive(self, original: Node, stage: Stage, *, is_member: bool = False) -> Node:
+        if stage.is_raw and (original["type"] not in _PASSING or model_of(original)):
+            return dict(core().core_schema.any_schema(ref=original.get("ref")))
         if kind := model_of(original):
             read = functools.partial(self._nested, kind, is_member)
             return dict(core().core_schema.no_info_plain_validator_function(read, ref=original.get("ref")))
@@ -193,6 +211,7 @@ def _attempt(function: Callable[..., Any], value: Any, *rest: Any) -> Any:
     try:
         return function(value, *rest)
     except Exception:  # noqa: BLE001 (a check that has passed on input may fail later, for example as time passes)
+        _RUN.get().has_stopped = True
         return value
 
 
