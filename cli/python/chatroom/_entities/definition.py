@@ -231,7 +231,9 @@ def _result_codec(parameter: str, hints: dict[str, Any], in_clear: Sequence[str]
     hint = hints.get(parameter, Result if parameter == "result" else Any)
     if (typing.get_origin(hint) or hint) is not Result:
         return None
-    stored = Stored(lambda builder: builder.field((*typing.get_args(hint), Any)[0], parameter), in_clear, reads_output=True)
+    stored = Stored(
+        lambda builder: builder.field((*typing.get_args(hint), Any)[0], parameter), in_clear, reads_output=True
+    )
     # A callback that wants no value need not wait for new code when the handler begins to return one.
     return ANY if stored.parts is NONE else Whole(stored)
 
@@ -389,7 +391,9 @@ class EntityType:
             default = default_of(declared.get(name, dataclasses.MISSING))
             if default is None or default() != {}:
                 raise TypeError(f"{place}: expected the default chatroom.Map(), since a new entity has no items")
-            codecs[name] = maps.Versioned(self._storing(partial(Builder.field, hint=arguments[0], place=place)), default())
+            codecs[name] = maps.Versioned(
+                self._storing(partial(Builder.field, hint=arguments[0], place=place)), default()
+            )
         return codecs
 
     @cached_property
@@ -496,7 +500,7 @@ class EntityType:
         except Mismatch as error:
             raise error.within(self.name) from None
         for name in self._indexed_dates:
-            # An index takes no suffix. It does take a space, at which a worker of 0.1.6 stops instead of losing the zone.
+            # An index takes no suffix. It takes a space, at which a worker of 0.1.6 stops rather than lose the zone.
             text, suffix = split_suffix(data[name])
             if suffix:
                 data[name], data.setdefault(_ZONES, {})[name] = text.replace("T", " "), suffix

@@ -121,7 +121,9 @@ class Signature:
 
     @functools.cached_property
     def _whole_result(self) -> Whole:
-        return Whole(Stored(lambda builder: builder.field(self._result_hint, self.place), self._in_clear, reads_output=True))
+        return Whole(
+            Stored(lambda builder: builder.field(self._result_hint, self.place), self._in_clear, reads_output=True)
+        )
 
     def check_stored(self) -> None:
         """Raises `TypeError` unless the arguments and the result can be stored."""

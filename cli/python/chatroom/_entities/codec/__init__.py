@@ -9,10 +9,11 @@ serializers. What is stored goes through neither, with two exceptions: `pairs` k
 """
 
 from .base import Codec, Extra, Role, Schemas, Unknown
-from .builder import INFERRED, Builder, codec_for
+from .builder import Builder, codec_for
 from .constraints import unchecked
 from .containers import ANY
 from .fields import Fields, default_of
+from .inferred import INFERRED
 from .models import for_anyone, without_defaults
 from .parts import difference
 from .scalars import NONE, STRING, loads_exactly

@@ -1,4 +1,4 @@
-"""Finds the codec for an annotation, or for a value that has none."""
+"""Finds the codec for an annotation."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from . import declarations, records
 from .adapters import adapter_for, is_converter, is_pydantic_type, pydantic
 from .base import Codec, Role, Schema, Schemas, Unknown
 from .constraints import Limited, Normalized, Validated, has_constraints, is_parser, limits_of
-from .containers import ANY, Array, Defaulting, Dict, Json, Spelled, Tuple
+from .containers import ANY, Array, Defaulting, Dict, Spelled, Tuple
 from .core_schemas import Hooks, classes_of, hooks_of, nodes_of, validates
 from .declarations import ARRAYS, DICTS, outline_of
 from .fields import Deferred, Fields, ShownFields, default_of
@@ -27,7 +27,7 @@ from .iterables import use_lists_in
 from .models import Model, Output
 from .pairs import Pair, Paired
 from .restoring import Constructor, RestoredFields
-from .scalars import FLOAT, NONE, SCALARS, STRING, Choice, Flags, Number
+from .scalars import FLOAT, NONE, SCALARS, STRING, Choice, Flags
 from .stored_models import Atom, Binary, StoredModel
 from .texts import text_codec
 from .unions import ChosenByPydantic, Union
@@ -37,47 +37,6 @@ _SUPPORTED = (
     "None, bool, int, float, str, bytes, Decimal, UUID, a date, time or duration, Literal, an Enum, a dataclass, "
     "TypedDict, NamedTuple, a pydantic model, list, tuple, set, dict, a union or Any"
 )
-
-
-class _Inferred(Json):
-    """Writes any supported value by its own type. It is for output without an annotation, such as events."""
-
-    name = "JSON data, or a value of a type that an annotation could name"
-
-    def __init__(self, role: Role) -> None:
-        super().__init__()
-        self.role = role
-        self._codecs.update({kind: Array(kind, self) for kind in (tuple, set, frozenset)})
-        self._codecs[collections.deque] = Array(list, self, collections.deque)
-
-    def encode(self, value: Any, unknown: Unknown) -> Any:
-        if type(value) is Number:
-            # An `upgrade` has passed it on.
-            return value
-        if isinstance(value, dict):
-            keys = [self.encode(key, unknown) for key in value]
-            value = dict(zip([str(key) if type(key) is int else key for key in keys], value.values()))
-        return super().encode(value, unknown)
-
-    def _codec(self, value: Any) -> Codec:
-        kind: type = type(value)
-        return self._codecs.get(kind) or _codec_for_class(kind, self) or super()._codec(value)
-
-
-INFERRED = _Inferred(Role.SHOWN)
-# For what is going to be stored, such as the result of an `upgrade`.
-INFERRED_WHOLE = _Inferred(Role.STORED)
-
-
-@functools.lru_cache(maxsize=1024)
-def _codec_for_class(kind: type, inferred: _Inferred) -> Codec | None:
-    is_plain = issubclass(kind, (*SCALARS, list, tuple, set, frozenset, dict)) and inferred.role is not Role.SHOWN
-    # The fields of a `NamedTuple` may have serializers.
-    fields = hints.of_class(kind).values() if issubclass(kind, tuple) else ()
-    is_row = any(is_pydantic_type(item) for hint in fields for item in declarations.metadata_in(hint))
-    if issubclass(kind, enum.Enum) or dataclasses.is_dataclass(kind) or is_row or (is_pydantic_type(kind) and not is_plain):
-        return Builder(inferred.role, unbound=inferred).codec(kind)
-    return next(filter(None, (text_codec(base, is_shown=inferred.role is Role.SHOWN) for base in kind.__mro__)), None)
 
 
 class _Recursion(Codec):
@@ -128,7 +87,7 @@ class Builder:
 
     `in_clear` names the fields that are stored by their types even if they have a serializer and a validator.
     `unbound` is the codec for a type variable that has no value.
-    With `reads_output`, data may have a field as its serializer has written it, and with `is_partial` lack an excluded one.
+    With `reads_output`, a field may be as its serializer has written it. With `is_partial`, it may be excluded.
     """
 
     def __init__(
@@ -294,7 +253,11 @@ class Builder:
         afters = [item for item in metadata if is_converter(item) and not is_parser(item)]
         limits, later = limits_of(metadata)
         # A field's own limit replaces the model's.
-        lengths = () if any(hasattr(item, "min_length") or hasattr(item, "max_length") for item in limits) else self._scope.lengths
+        lengths = (
+            ()
+            if any(hasattr(item, "min_length") or hasattr(item, "max_length") for item in limits)
+            else self._scope.lengths
+        )
         try:
             with self._within(is_parsed=is_within_parser, later=[*afters, *self._scope.later], lengths=lengths):
                 codec = self.codec(plain)
@@ -370,7 +333,9 @@ class Builder:
         for name, field in kind.model_fields.items():
             hint = Annotated[(field.annotation, *field.metadata)] if field.metadata else field.annotation
             declared[name] = hint, dataclasses.field(default_factory=default_of(field) or dataclasses.MISSING)
-        with self._within(model=kind, config=config, lengths=lengths, in_clear=False, is_paired=False, is_validated_later=False):
+        with self._within(
+            model=kind, config=config, lengths=lengths, in_clear=False, is_paired=False, is_validated_later=False
+        ):
             self._add_fields(model, hooks, declared)
             if config.get("extra") == "allow":
                 hint = (*typing.get_args(declarations.extra_of(kind)), Any, Any)[1]
@@ -423,7 +388,9 @@ class Builder:
                 fields.paired.add(name)
             # A `TypedDict` does not see the marks within postponed annotations.
             marks = hints.qualifiers(hint)
-            is_optional = "NotRequired" in marks or ("Required" not in marks and name in getattr(kind, "__optional_keys__", ()))
+            is_optional = "NotRequired" in marks or (
+                "Required" not in marks and name in getattr(kind, "__optional_keys__", ())
+            )
             if is_optional or (excluded and (self._is_partial or isinstance(fields, ShownFields))):
                 fields.optional.add(name)
 
@@ -432,7 +399,11 @@ class Builder:
         plain = codec.plain if isinstance(codec, Defaulting) else codec
         if default is None or not isinstance(plain, Dict) or self._role is Role.SHOWN:
             return codec
-        return Defaulting(plain, default) if isinstance(default(), (collections.Counter, collections.defaultdict)) else codec
+        return (
+            Defaulting(plain, default)
+            if isinstance(default(), (collections.Counter, collections.defaultdict))
+            else codec
+        )
 
     def _alias(self, hint: Any) -> Codec:
         key = self._identity(hint)
@@ -532,7 +503,14 @@ class Builder:
     def _identity(self, hint: Any) -> object:
         # The arguments need not be hashable, and unions are equal even if their order differs.
         kind, scope = typing.get_origin(hint) or hint, self._scope
-        return kind, repr(typing.get_args(hint)), self._role, scope.is_validated_later, scope.in_clear, repr(scope.config)
+        return (
+            kind,
+            repr(typing.get_args(hint)),
+            self._role,
+            scope.is_validated_later,
+            scope.in_clear,
+            repr(scope.config),
+        )
 
 
 def _shown_fields(

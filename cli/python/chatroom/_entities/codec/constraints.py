@@ -52,7 +52,9 @@ def limits_of(metadata: Sequence[Any]) -> tuple[list[Any], list[Any]]:
     """Returns the constraints in an `Annotated`, and the validators that may change a value after it has met them."""
     limits, later = [], []
     for item in (part for each in metadata for part in (each.metadata if is_pydantic_field(each) else [each])):
-        if type(item).__name__ in ("Predicate", "Not") or any(getattr(item, name, None) is not None for name in _LIMITS):
+        if type(item).__name__ in ("Predicate", "Not") or any(
+            getattr(item, name, None) is not None for name in _LIMITS
+        ):
             limits.append(item)
         elif limits and is_converter(item) and not is_parser(item):
             later.append(item)
@@ -191,7 +193,7 @@ def tolerating(known: set[object], encode: Callable[..., T], *arguments: Any) ->
 class Limited(Wrapper):
     """A stored value with constraints. Only its writer checks them, since data may be older than a constraint.
 
-    `later` are the validators that run after the constraints. With `is_assigned`, a hook of its class may change it too.
+    `later` are the validators that run after the constraints. With `is_assigned`, its class may change it too.
     """
 
     def __init__(

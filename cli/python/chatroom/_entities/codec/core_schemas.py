@@ -130,7 +130,9 @@ class Hooks:
         self.inner = inner
         is_table = is_class and inner["type"] in _TABLES and not any(node.get("root_model") for node in self.around)
         fields = inner["fields"] if is_table else {}
-        self.fields: dict[str, Node] = fields if isinstance(fields, dict) else {field["name"]: field for field in fields}
+        self.fields: dict[str, Node] = (
+            fields if isinstance(fields, dict) else {field["name"]: field for field in fields}
+        )
         # Pydantic has always written a model together with the dataclasses and the `TypedDict`s in it.
         self._is_model = any(node["type"] == "model" for node in self.around)
         whole = [*self.around, *([inner] if is_table else self._own_nodes(inner, is_deep=self._is_model))]

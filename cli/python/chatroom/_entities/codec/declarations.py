@@ -82,7 +82,11 @@ def class_hooks(kind: Any) -> Hooks | None:
     is_decorated = any(type(member).__name__ in ("PydanticDescriptorProxy", "DecoratorInfos") for member in members)
     # A `__post_init__` may undo a serializer.
     own = hints.of_class(kind).values() if hasattr(kind, "__post_init__") else ()
-    if is_decorated or hasattr(kind, "__pydantic_config__") or any(is_serializer(i) for h in own for i in metadata_in(h)):
+    if (
+        is_decorated
+        or hasattr(kind, "__pydantic_config__")
+        or any(is_serializer(i) for h in own for i in metadata_in(h))
+    ):
         return Hooks(adapter_for(kind).core_schema)
     return None
 
@@ -93,7 +97,9 @@ def assigned_by_hooks(kind: Any, hooks: Hooks | None) -> set[str]:
     functions += [getattr(function, "__wrapped__", None) for function in functions]
     functions += map(own_function, hooks.around if hooks else ())
     is_own = not kind.__init__.__qualname__.startswith("BaseModel") and not hasattr(kind, "__is_pydantic_dataclass__")
-    return assigned_attributes(kind, [*functions, *([kind.__init__] if is_own and not is_generated_init(kind.__init__) else [])])
+    return assigned_attributes(
+        kind, [*functions, *([kind.__init__] if is_own and not is_generated_init(kind.__init__) else [])]
+    )
 
 
 def later_validators(kind: Any, name: str) -> list[Any]:
@@ -124,7 +130,7 @@ def exclusion(kind: Any, name: str, hint: Any) -> Any:
 
 
 def aliases_in(model: Any) -> dict[type, dict[str, str]]:
-    """Returns the field for each alias of the dataclasses and `TypedDict`s in a model, which may have generated them."""
+    """Returns the field for each alias of the dataclasses and `TypedDict`s in a model, which may generate them."""
     found = {}
     for node in nodes_of(model.__pydantic_core_schema__):
         if node["type"] in ("dataclass", "typed-dict") and "cls" in node:
@@ -165,7 +171,9 @@ def chooses(item: object) -> bool:
 
 def has_record(hint: Any) -> bool:
     kind = typing.get_origin(hint) or hint
-    return dataclasses.is_dataclass(kind) or hasattr(kind, "model_fields") or any(map(has_record, typing.get_args(hint)))
+    return (
+        dataclasses.is_dataclass(kind) or hasattr(kind, "model_fields") or any(map(has_record, typing.get_args(hint)))
+    )
 
 
 def outline_of(hint: Any, depth: int) -> Any:

@@ -75,7 +75,11 @@ class Fields:
         """Passes on to each pair what the mark of its key says."""
         tagged = dict(data)
         for key, item in data.items():
-            if key in self.paired and marks.holds(key, marks.VERBATIM | marks.PARSED, item) and not marks.is_tagged(item):
+            if (
+                key in self.paired
+                and marks.holds(key, marks.VERBATIM | marks.PARSED, item)
+                and not marks.is_tagged(item)
+            ):
                 tagged[key] = marks.tagged(PLAIN if marks.has(key, marks.VERBATIM) else SHOWN, item)
         return tagged
 

@@ -31,14 +31,18 @@ def _making_lists(original: Node) -> Node:
     if _is_iterable(node):
         reference = node.pop("ref", None)
         # A union then prefers a member that takes a string or a mapping as it is.
-        python = schemas.lax_or_strict_schema(before(_as_list, node), before(_as_list_if_collection, node), strict=False)
+        python = schemas.lax_or_strict_schema(
+            before(_as_list, node), before(_as_list_if_collection, node), strict=False
+        )
         return dict(schemas.json_or_python_schema(node, python, ref=reference))
     if node["type"] == "union" and any(_is_iterable(it) or it["type"] == "definition-ref" for it in nodes_of(original)):
         reference = node.pop("ref", None)
         # An error's path would otherwise name all these validators. The first versions of pydantic have no labels.
         if "mode" in schemas.UnionSchema.__annotations__:
             members = zip(original["choices"], node["choices"])
-            node["choices"] = [(new, "iterable") if type(old) is dict and _is_iterable(old) else new for old, new in members]
+            node["choices"] = [
+                (new, "iterable") if type(old) is dict and _is_iterable(old) else new for old, new in members
+            ]
         return dict(schemas.json_or_python_schema(node, before(_read_once, node), ref=reference))
     return node
 
@@ -90,5 +94,7 @@ def _compile(schema: Node) -> tuple[Any, Any]:
 def listed(name: str, items: Any) -> list[Any]:
     """Returns the items of a field that another validator has made, such as the application's own `TypeAdapter`."""
     if items.index:
-        raise Mismatch("expected a list, got pydantic's iterator, which has been read: call `list` on it first", f".{name}")
+        raise Mismatch(
+            "expected a list, got pydantic's iterator, which has been read: call `list` on it first", f".{name}"
+        )
     return list(items)

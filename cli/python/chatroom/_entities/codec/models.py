@@ -75,7 +75,9 @@ class Model(Codec):
         if self._layout and type(value) is not self._hint:
             raise expected(f"an instance of {title_of(self._hint)}", value)
         with checking(self.name):
-            return dump(self._adapter.serializer, value, is_output=True, is_final=self._is_plain and not _WANTS_MARKS.get())
+            return dump(
+                self._adapter.serializer, value, is_output=True, is_final=self._is_plain and not _WANTS_MARKS.get()
+            )
 
     def as_key(self) -> Codec | None:
         return self if self._mode == "serialization" else None

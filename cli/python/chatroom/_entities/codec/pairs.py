@@ -118,7 +118,9 @@ class Pair:
                 return number
         if is_serialized and not is_touched:
             raise Mismatch("expected a validator that undoes the serializer through which it was stored")
-        is_plain = not (_failed(plain) or is_serialized) and (not is_touched or self._is_plain(site, plain, data, is_rejected))
+        is_plain = not (_failed(plain) or is_serialized) and (
+            not is_touched or self._is_plain(site, plain, data, is_rejected)
+        )
         return None if is_plain else len(site.parsers) - 1
 
     def _unparsed(self, shown: Any) -> Any:
@@ -129,7 +131,9 @@ class Pair:
 
     def _undoes(self, site: Site, parse: Callable[[Any], Any], value: Any) -> bool:
         shown = _attempt(site.show, value)
-        return not _failed(shown) and _differ(value, self._unparsed(shown)) and not _differ(value, _attempt(parse, shown))
+        return (
+            not _failed(shown) and _differ(value, self._unparsed(shown)) and not _differ(value, _attempt(parse, shown))
+        )
 
     def _is_plain(self, site: Site, value: Any, data: Any, is_rejected: bool) -> bool:
         """Returns whether data that fits the type can't be ciphertext, although the validators change or reject it."""
@@ -186,12 +190,14 @@ class Pair:
 
     def _tagged(self, label: str, data: Any) -> Any:
         if not _failed(_attempt(self.plain.decode, data := marks.tagged(label, data), {})):
-            raise Mismatch("expected an annotation that is more precise than Any, since it has a serializer and a parser")
+            raise Mismatch(
+                "expected an annotation that is more precise than Any, since it has a serializer and a parser"
+            )
         return data
 
 
 def _is_format(value: Any, shown: Any) -> bool:
-    """Returns whether a serializer that loses part of a value, such as the seconds of a date, evidently hides nothing."""
+    """Returns whether a serializer that loses part of a value, such as a date's seconds, evidently hides nothing."""
     if type(shown) is list and isinstance(value, (list, tuple)):
         return all(map(_is_format, value, shown))
     if type(shown) is dict and isinstance(value, dict):

@@ -211,7 +211,7 @@ def _is_equal(written: Any, read: Any) -> bool:
 
 
 def _plain_attributes(value: Any) -> dict[str, Any]:
-    """Returns what tells apart objects without `__eq__`. What else they refer to, such as a socket, may never be equal."""
+    """Returns what tells apart objects without `__eq__`. Other parts, such as a socket, may never be equal."""
     attributes = getattr(value, "__dict__", {})
     return {
         name: item if type(item) in SCALARS else len(item)

@@ -183,7 +183,11 @@ class ShownDataclass(Dataclass):
 
 def has_constructor(kind: Any) -> bool:
     """Returns whether making a dataclass does more than assign its fields."""
-    return hasattr(kind, "__post_init__") or hasattr(kind, "__pydantic_validator__") or not is_generated_init(kind.__init__)
+    return (
+        hasattr(kind, "__post_init__")
+        or hasattr(kind, "__pydantic_validator__")
+        or not is_generated_init(kind.__init__)
+    )
 
 
 class InputDataclass(Dataclass):

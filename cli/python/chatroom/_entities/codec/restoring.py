@@ -190,7 +190,9 @@ class RestoredFields(Fields):
                 raise error.within(f".{name}") from None
         return validated
 
-    def _migrate(self, data: dict[str, Any], seen: dict[str, Any], values: dict[str, Any], rest: dict[str, Any]) -> None:
+    def _migrate(
+        self, data: dict[str, Any], seen: dict[str, Any], values: dict[str, Any], rest: dict[str, Any]
+    ) -> None:
         """A validator that has supplied a field may have taken it from another one, or from part of one."""
         for key, item in data.items():
             name = self.names.get(key)

@@ -9,8 +9,9 @@ from typing import Any, Generic, TypeVar
 from ..wire import Mismatch
 from . import marks
 from .base import Codec, Convert, Role, Schema, Schemas, Unknown
-from .builder import INFERRED_WHOLE, Builder
+from .builder import Builder
 from .constraints import tolerating, unchecked, violations
+from .inferred import INFERRED_WHOLE
 from .scalars import loads_with_digits
 
 T = TypeVar("T")
@@ -64,7 +65,7 @@ class Stored(Generic[T]):
             marks.IS_EXACT.reset(token)
 
     def write(self, encode: Convert, value: Any, unknown: Unknown, earlier: Callable[[], Any] | None = None) -> Any:
-        """`earlier` returns the value that this one replaces. What it holds may stay, even if it violates a constraint."""
+        """`earlier` returns the value that this one replaces. Its violations of constraints may stay."""
         try:
             data = encode(value, unknown)
         except Mismatch:

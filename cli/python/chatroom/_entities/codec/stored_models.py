@@ -184,7 +184,9 @@ class StoredModel(Row):
         return {name: item for name, item in defaults.items() if type(item).__name__ != "PydanticUndefinedType"}
 
     def _is_ordinary(self) -> bool:
-        return not (self._is_root or self._is_renamed or self._private or self.extra or self._members or self._has_empty_extra)
+        return not (
+            self._is_root or self._is_renamed or self._private or self.extra or self._members or self._has_empty_extra
+        )
 
     def decode_all(self, items: list[Any]) -> list[Any] | None:
         values = super().decode_all(items)

@@ -126,7 +126,9 @@ class _Moment(_Text):
             return text
         if suffix == "[None]":
             kind = type(value.tzinfo)
-            problem = f"expected a fixed offset or a zoneinfo.ZoneInfo with a key, got {kind.__module__}.{kind.__name__}"
+            problem = (
+                f"expected a fixed offset or a zoneinfo.ZoneInfo with a key, got {kind.__module__}.{kind.__name__}"
+            )
             raise Mismatch(f"{problem}, whose rules would be lost")
         return text + suffix
 

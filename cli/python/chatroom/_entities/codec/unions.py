@@ -235,7 +235,9 @@ class Union(Codec):
 
     def _mismatch(self, errors: dict[Codec, Mismatch], found: object) -> Mismatch:
         """Returns the error of the only member that has got as far as a field or a check, or that a Literal names."""
-        nested = [error for error in errors.values() if error.path or error.args[0] == NO_SECRET or type(error) is Violation]
+        nested = [
+            error for error in errors.values() if error.path or error.args[0] == NO_SECRET or type(error) is Violation
+        ]
         if len(nested) > 1 and isinstance(found, dict):
             tags = [(member.tags(), error) for member, error in errors.items()]
             for key in (key for key, item in found.items() if isinstance(item, (str, int, enum.Enum))):

@@ -76,7 +76,9 @@ class Validation:
     def __init__(self, hooks: Hooks, keys: Mapping[str, str], read_model: ReadModel) -> None:
         self.hooks, self._keys, self._read_model = hooks, keys, read_model
         self._validator = functools.lru_cache(maxsize=64)(self._build)
-        self.stages = [Stage(afters, whole) for whole in (False, True)[: 1 + hooks.validates] for afters in (False, True)]
+        self.stages = [
+            Stage(afters, whole) for whole in (False, True)[: 1 + hooks.validates] for afters in (False, True)
+        ]
 
     def run(self, stage: Stage, run: Run) -> Any:
         """Returns an instance, or raises `Mismatch`. The class's hooks may change the given values."""
