@@ -104,6 +104,8 @@ pub(crate) struct Replica {
     pub(crate) is_stored: bool,
     /// Whether the server's backlog of unsynced writes exceeds its limit.
     disk_is_full: bool,
+    /// Whether the last run has left a value unproposed for lack of [`ReplicaEnv::write_room`].
+    pub(crate) wants_turn: bool,
     /// The commit index last written to the journal: all slots below it are recorded as committed.
     recorded: u64,
     snapshots: Snapshots,
@@ -160,6 +162,7 @@ impl Replica {
             touched: BTreeSet::new(),
             is_stored,
             disk_is_full: false,
+            wants_turn: false,
             recorded: 0,
             snapshots: Snapshots::default(),
             uploads: Uploads::default(),
@@ -659,6 +662,12 @@ impl Replica {
         // A new leader must know that it is one, and have applied all decisions, before it makes a
         // value.
         self.drain(env, outputs);
+        let mut room = if self.is_stored {
+            env.write_room
+        } else {
+            usize::MAX
+        };
+        self.wants_turn = false;
         loop {
             self.throttle(env, outputs);
             let proposals = &mut self.proposals;
@@ -680,7 +689,15 @@ impl Replica {
                     }
                     let waits =
                         proposals.has_pending(now, state, scope) || self.read_index.rounds.waits();
-                    consensus.propose(now, waits, || proposals.next(now, state, scope, epoch));
+                    consensus.propose(now, waits, || {
+                        if room == 0 {
+                            self.wants_turn = proposals.has_pending(now, state, scope);
+                            return None;
+                        }
+                        let value = proposals.next(now, state, scope, epoch)?;
+                        room = room.saturating_sub(value.size());
+                        Some(value)
+                    });
                     if !self.drain(env, outputs) {
                         break;
                     }

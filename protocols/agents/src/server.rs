@@ -150,6 +150,12 @@ impl Agents {
         self.groups.is_unpaced = true;
     }
 
+    /// Injects a bug: leaders propose however busy the disk is, and then step down.
+    #[doc(hidden)]
+    pub const fn overrun_disk(&mut self) {
+        self.groups.write_queue.is_unbounded = true;
+    }
+
     fn shortage(&self) -> Shortage {
         let for_replicas = self.groups.missing_space(self.storage.room);
         let for_maintenance = for_replicas.max(self.scrubber.missing_space);

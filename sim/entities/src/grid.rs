@@ -48,6 +48,8 @@ pub(crate) const SCRUBS: Note = Note::new("scrubs", 0..=1, 0);
 pub(crate) const FREE_SPACE: Note = Note::new("free-space", 0..=u32::MAX, 0);
 /// The size of each message in that check's [backlog](crate::backlog), or 0 for no backlog.
 pub(crate) const BACKLOG: Note = Note::new("backlog", 0..=50_000, 0);
+/// The size of each call in that check's [burst](crate::burst), or 0 for no burst.
+pub(crate) const BURST: Note = Note::new("burst", 0..=250_000, 0);
 
 impl Note {
     pub(crate) const fn new(name: &'static str, range: RangeInclusive<u32>, default: u32) -> Self {
@@ -92,6 +94,9 @@ pub(crate) enum IdleBug {
     BesideFillingDisk,
 }
 
+/// Injects a bug into a server's handling of overload.
+pub(crate) type OverloadBug = fn(&mut Agents);
+
 /// Creates the servers of one run.
 pub(crate) struct Grid {
     pub(crate) composition: Composition,
@@ -104,6 +109,7 @@ pub(crate) struct Grid {
     pub(crate) scrubs: bool,
     pub(crate) space_bug: Option<SpaceBug>,
     pub(crate) idle_bug: Option<IdleBug>,
+    pub(crate) overload_bug: Option<OverloadBug>,
     high_water: usize,
 }
 
@@ -171,6 +177,7 @@ impl Grid {
             scrubs: false,
             space_bug: None,
             idle_bug: None,
+            overload_bug: None,
             high_water: HIGH_WATER.get(plan)? as usize,
         })
     }
@@ -227,6 +234,9 @@ impl World for Grid {
             .expect("the configuration has been checked");
         if let Some(bug) = self.space_bug {
             node = node.with_injected_bug(|server: &mut Agents| server.inject_space_bug(bug));
+        }
+        if let Some(inject) = self.overload_bug {
+            node = node.with_injected_bug(inject);
         }
         node = match self.idle_bug {
             Some(IdleBug::BesideBacklog) => node.with_injected_bug(Agents::send_unpaced),

@@ -16,6 +16,7 @@
 
 mod application;
 mod backlog;
+mod burst;
 mod calendar;
 mod clients;
 mod directive;

@@ -33,6 +33,8 @@ pub(crate) struct Network {
     /// The latest configuration that any server has installed.
     pub(crate) table: Option<Arc<Table>>,
     pub(crate) counts: Sometimes,
+    /// How often a replica has become the leader of its shard.
+    pub(crate) elections: u64,
     /// Whether only the operator may connect.
     pub(crate) is_reserved: bool,
     running: BTreeSet<Host>,
@@ -157,7 +159,7 @@ impl Network {
     }
 
     fn emitted(&mut self, host: Host, event: &AgentsEvent) -> Checked {
-        use AgentsEvent::{Disagreement, Panicked, Restored, Stopped, Table, Unreadable};
+        use AgentsEvent::{Disagreement, Leading, Panicked, Restored, Stopped, Table, Unreadable};
         if matches!(
             event,
             Disagreement { .. } | Panicked { .. } | Stopped { .. } | Unreadable { .. }
@@ -165,6 +167,8 @@ impl Network {
             return violated("healthy", event.to_string());
         } else if matches!(event, Restored { .. }) {
             self.counts.hit("installed a peer's snapshot");
+        } else if matches!(event, Leading { .. }) {
+            self.elections += 1;
         } else if let Table(table) = event {
             self.tables.insert(host, Arc::clone(table));
             if table.version() > 2 && table.is_settled() {

@@ -1,7 +1,8 @@
 //! The check of the servers that host entities, for `chatroom sim --protocol entities`.
 //!
 //! # Properties
-//! All but `disk-space` and `healthy` are checked only by the messages of clients and workers.
+//! All but `disk-space`, `stable-leaders` and `healthy` are checked only by the messages of clients
+//! and workers.
 //!
 //! - `exactly-once`, `in-order`: Each call, send and callback takes effect once. Sends from one
 //!   entity to another keep their order, and the time of an entity's calls does not go back.
@@ -42,6 +43,7 @@
 //!   if stored data may fill a shard: a backlog must drain by itself. Clocks are not advanced
 //!   beyond a date that has come, so a late one violates this too. In a large backlog,
 //!   no delivery comes more than 2 s after the last.
+//! - `stable-leaders`: A burst on slow disks makes no shard elect a leader.
 //! - `disk-space`: No rewrite of files fills a disk. The scenario with
 //!   [small disks](chatroom_classic_worlds::kv::small_disks) has further properties.
 //! - `protocol`, `healthy`: Replies are well-formed. No replica stops, panics or fails to read a
@@ -62,10 +64,10 @@ mod quota;
 mod small_disks;
 
 use crate::directive::Directive;
-use crate::grid::{BACKLOG, Grid, HAS_FEED, IdleBug, QUOTA, SCRUBS};
+use crate::grid::{BACKLOG, Grid, HAS_FEED, IdleBug, OverloadBug, QUOTA, SCRUBS};
 use crate::simulation::{Detail, Outcome, simulate};
 use chatroom_agents::injected_bugs::{ENTITY_BUGS, Flaw};
-use chatroom_agents::{AgentSpec, Composition, SpaceBug, entity_type, types};
+use chatroom_agents::{AgentSpec, Agents, Composition, SpaceBug, entity_type, types};
 use chatroom_sim::generate::Profile;
 use chatroom_sim::observer::Violation;
 use chatroom_sim::plan::{Change, Plan, PlanError, fault};
@@ -110,8 +112,9 @@ const EXPECTED: [&str; 31] = [
 ];
 
 /// The notes that these plans may have. docs/reference/plans.md explains those for users.
-const NOTES: [&str; 20] = [
+const NOTES: [&str; 21] = [
     "backlog",
+    "burst",
     "dates",
     "failures",
     "feed",
@@ -142,6 +145,7 @@ const IDLE_BUGS: [(&str, IdleBug); 2] = [
     ("idles-on-backlog", IdleBug::BesideBacklog),
     ("overlooks-filling-disk", IdleBug::BesideFillingDisk),
 ];
+const OVERLOAD_BUGS: [(&str, OverloadBug); 1] = [("busy-disk-deposes", Agents::overrun_disk)];
 const SPACE_BUGS: [(&str, SpaceBug); 3] = [
     ("ignores-free-space", SpaceBug::IgnoresFreeSpace),
     ("admits-growth", SpaceBug::AdmitsGrowth),
@@ -164,6 +168,7 @@ impl EntityServers {
             .chain(flaws)
             .chain(SPACE_BUGS.map(|(name, _)| name))
             .chain(IDLE_BUGS.map(|(name, _)| name))
+            .chain(OVERLOAD_BUGS.map(|(name, _)| name))
     }
 
     /// Returns servers with the injected bug of this name, if there is one.
@@ -195,6 +200,7 @@ impl EntityServers {
         grid.flaw = self.bug_among(&FLAWS);
         grid.space_bug = self.bug_among(&SPACE_BUGS);
         grid.idle_bug = self.bug_among(&IDLE_BUGS);
+        grid.overload_bug = self.bug_among(&OVERLOAD_BUGS);
         if BACKLOG.get(plan)? > 0 {
             // The quota is for the receivers. The senders' would refuse the calls that fill an outbox.
             let mut agents = grid.composition.agents.iter_mut();

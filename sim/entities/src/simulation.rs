@@ -8,6 +8,7 @@ mod time;
 
 use crate::application::Application;
 use crate::backlog::BacklogCheck;
+use crate::burst::BurstCheck;
 use crate::clients::Clients;
 use crate::directive::{Directive, Fault, Span};
 use crate::endless::{CUT_AT_HORIZON, Rounds};
@@ -96,6 +97,7 @@ pub(crate) fn simulate(
     let tests_servers = application.is_traceable();
     let tight_disks = TightDisks::of(plan)?.filter(|_| tests_servers);
     let backlog = BacklogCheck::of(plan, &grid.kinds)?.filter(|_| tests_servers);
+    let burst = BurstCheck::of(plan, &grid.kinds)?.filter(|_| tests_servers);
     let known = script.before_pauses(plan);
     let mut simulation = Simulation {
         plan,
@@ -132,6 +134,7 @@ pub(crate) fn simulate(
     let result = staged
         .and_then(|()| simulation.run(&mut engine))
         .and_then(|()| backlog.map_or(Ok(()), |check| simulation.check_backlog(&mut engine, check)))
+        .and_then(|()| burst.map_or(Ok(()), |check| simulation.check_burst(&mut engine, check)))
         .and_then(|()| tight_disks.map_or(Ok(()), |disks| disks.check(&mut engine)));
     let outcome = engine.finish();
     let mut violation = outcome.violation.or(result.err());
@@ -269,9 +272,32 @@ impl Simulation<'_> {
         mut check: BacklogCheck<'_>,
     ) -> Checked {
         check.begin(&mut engine.observer().1, self.history.now);
+        self.drain(engine, "drained a backlog", |network, now| {
+            check.step(network, now)
+        })
+    }
+
+    fn check_burst(
+        &mut self,
+        engine: &mut Engine<'_, (Option<Recorder>, Network)>,
+        mut check: BurstCheck<'_>,
+    ) -> Checked {
+        engine.observer().1.reserve();
+        self.drain(engine, "drained a burst", |network, now| {
+            check.step(network, now)
+        })
+    }
+
+    /// Runs a check until its `step` returns that all work is done, and then counts `case`.
+    fn drain(
+        &mut self,
+        engine: &mut Engine<'_, (Option<Recorder>, Network)>,
+        case: &'static str,
+        mut step: impl FnMut(&mut Network, u64) -> Checked<bool>,
+    ) -> Checked {
         while engine.run_until(Instant::from_micros(self.history.now)) {
-            if check.step(&mut engine.observer().1, self.history.now)? {
-                self.history.counts.hit("drained a backlog");
+            if step(&mut engine.observer().1, self.history.now)? {
+                self.history.counts.hit(case);
                 return Ok(());
             }
             self.end_step(engine);

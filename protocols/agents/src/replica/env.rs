@@ -37,6 +37,8 @@ pub(crate) struct ReplicaEnv<'a> {
     pub(crate) room: Room,
     /// How much of that space a durable log may take.
     pub(crate) credit: Credit,
+    /// How many bytes a durable leader may propose before it must wait for its turn at the disk.
+    pub(crate) write_room: usize,
     /// How many bytes of one stream may be unacknowledged. Further messages wait in the outbox.
     pub(crate) window: usize,
     /// Whether streams to agents are [paced](super::pacing). Only an injected bug turns that off.

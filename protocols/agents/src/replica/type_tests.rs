@@ -112,6 +112,7 @@ fn env(directory: &Directory, group: usize, now: Instant) -> ReplicaEnv<'_> {
         credit: chatroom_consensus::Credit::UNLIMITED,
         window: 1 << 18,
         paces: true,
+        write_room: usize::MAX,
         bounds: crate::bounds::Bounds {
             high_water: 1 << 20,
             replies: 1 << 20,

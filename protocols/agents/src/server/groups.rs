@@ -9,6 +9,7 @@ mod isolation;
 mod routes;
 mod space;
 mod timers;
+mod write_queue;
 
 pub(super) use disk::OwnDisk;
 pub use space::SpaceBug;
@@ -35,6 +36,7 @@ use chatroom_replica::room::Room;
 use isolation::Parked;
 use space::DiskSpace;
 use timers::Timers;
+use write_queue::WriteQueue;
 
 /// If a disk sync takes at least this long, checkpoints take the largest steps, because each step
 /// waits for a sync.
@@ -55,6 +57,7 @@ pub(super) struct Groups {
     /// An injected bug.
     pub(super) is_unpaced: bool,
     pub(super) space: DiskSpace,
+    pub(super) write_queue: WriteQueue,
 
     /// The local replicas by group index; `None` for groups without one.
     pub(super) replicas: Vec<Option<Replica>>,
@@ -98,6 +101,7 @@ impl Groups {
             is_stopping: false,
             is_unpaced: false,
             space: DiskSpace::default(),
+            write_queue: WriteQueue::default(),
             replicas: (0..count).map(|_| None).collect(),
             owners: BTreeMap::new(),
             parked: BTreeMap::new(),
@@ -163,6 +167,7 @@ impl Groups {
             },
             room: self.room(cx),
             credit: self.space.credit(cx),
+            write_room: self.write_queue.room(group, cx.disk_hangs()),
             ..self.offline_env(peers, cx.now(), directory, group)
         }
     }
@@ -187,6 +192,7 @@ impl Groups {
             chunk_size: usize::MAX,
             room: Room::default(),
             credit: Credit::UNLIMITED,
+            write_room: usize::MAX,
             window: self.setup.window(),
             paces: !self.is_unpaced,
             kept: self.setup.high_water / 4,
@@ -307,6 +313,7 @@ impl Groups {
                 replica.discard(&mut self.garbage);
             }
         }
+        self.write_queue.forget_turns();
         self.dirty = self.owners.values().copied().collect();
         for &group in &self.dirty {
             let env = self.env(cx, peers, &directory, group);

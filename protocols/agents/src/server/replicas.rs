@@ -47,6 +47,7 @@ impl Agents {
             return;
         };
         replica.run(env, &mut self.groups.outputs);
+        self.groups.write_queue.note_run(group, replica.wants_turn);
         self.storage
             .journal
             .count_messages(replica.take_message_count());
@@ -109,7 +110,7 @@ impl Agents {
             trace::emit(cx, event);
         }
         for (group, what) in outputs.records.drain(..) {
-            self.storage.store(cx, &self.groups, group, what);
+            self.storage.store(cx, &mut self.groups, group, what);
         }
         for (id, server, range) in outputs.messages.drain(..) {
             self.peers

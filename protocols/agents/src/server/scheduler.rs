@@ -9,6 +9,7 @@ use crate::frame::Space;
 use crate::reply::Reply;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use chatroom_consensus::Disk;
 
 /// The maximum number of envelopes and replica runs in one flush, so that network input is not
 /// starved.
@@ -43,6 +44,8 @@ impl Agents {
                     self.receive(cx, content);
                 }
             } else if let Some(group) = self.groups.dirty.pop_first() {
+                self.run(cx, group);
+            } else if let Some(group) = self.groups.write_queue.begin_turn(cx.disk_hangs()) {
                 self.run(cx, group);
             } else {
                 self.answer_postponed(cx);
@@ -125,6 +128,7 @@ impl Agents {
             && self.tracker.readers.ready.is_empty()
             && self.tracker.detached_replies.is_empty()
             && self.tracker.unsent.is_empty())
+            || self.groups.write_queue.is_turn_due()
             || self.entities.has_news()
     }
 
@@ -134,7 +138,10 @@ impl Agents {
         for group in core::mem::take(&mut self.groups.timers.ticking) {
             let env = self.groups.env(cx, &self.peers, &directory, group);
             if let Some(replica) = &mut self.groups.replicas[group] {
-                replica.tick(env, disk, &mut self.groups.outputs);
+                // A leader's own proposals are bounded by the write queue.
+                let is_paced = replica.leads() && !self.groups.write_queue.is_unbounded;
+                let is_full = disk.is_full && !is_paced;
+                replica.tick(env, Disk { is_full, ..disk }, &mut self.groups.outputs);
                 self.groups.dirty.insert(group);
             }
         }

@@ -31,8 +31,8 @@ const SNAPSHOT_PAUSE: Duration = Duration::from_micros(100);
 /// `TABLE_RECORD` are the ids for the server's own records: its disk id and its table of agents.
 pub(super) const DISK: Owner = 0;
 pub(super) const TABLE_RECORD: Owner = 1;
-/// The limit on unsynced bytes. Above it, replicas neither lead nor accept values until the backlog
-/// has fallen to half the limit.
+/// The limit on unsynced bytes. Above it, followers neither accept values nor campaign until the
+/// backlog has fallen to half the limit. Leaders go on, at the pace of [`Groups::write_queue`].
 const UNSAVED_MAX: usize = 32 << 20;
 
 #[derive(Debug)]
@@ -80,10 +80,24 @@ impl Storage {
         }
     }
 
-    pub(super) fn store(&mut self, cx: &mut Cx<'_>, groups: &Groups, group: usize, what: ToStore) {
+    pub(super) fn store(
+        &mut self,
+        cx: &mut Cx<'_>,
+        groups: &mut Groups,
+        group: usize,
+        what: ToStore,
+    ) {
         if let Some(owner) = owner(&groups.directory, group, groups.setup.id) {
             let is_chunk = matches!(what, ToStore::Chunk(_));
+            let leads = groups.replicas[group].as_ref().is_some_and(Replica::leads);
+            let proposed = match &what {
+                ToStore::Record(record) if leads => Some(record.len()),
+                _ => None,
+            };
             self.journal.store(owner, what, |record| append(cx, record));
+            if let Some(bytes) = proposed {
+                groups.write_queue.note_written(self.journal.end(), bytes);
+            }
             if is_chunk
                 && groups.replicas[group].as_ref().is_some_and(|replica| {
                     replica.has_work() || replica.snapshot_progress().is_some()
@@ -121,6 +135,7 @@ impl Storage {
         let before = self.journal.len();
         let (counts, through) = self.journal.stored(next);
         groups.space.budget.note_sync(room);
+        groups.write_queue.note_stored(next);
         for (owner, count) in counts {
             if let Some(&group) = groups.owners.get(&owner)
                 && let Some(replica) = &mut groups.replicas[group]

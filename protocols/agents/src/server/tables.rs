@@ -140,7 +140,7 @@ impl Agents {
                 let mut outputs = Outputs::default();
                 replica.checkpoint(env, &mut outputs);
                 for (_, what) in outputs.records {
-                    self.storage.store(cx, &self.groups, group, what);
+                    self.storage.store(cx, &mut self.groups, group, what);
                 }
             }
             if is_stored

@@ -21,13 +21,16 @@
 //!   properties hold across that. These plans publish no events, whose numbers would jump.
 //! - 7%: The disks have a capacity, and the run ends with a rewrite of files while they are
 //!   [nearly full](crate::tight_disks).
+//! - 0.5%: Nothing happens but a [burst](crate::burst) of large calls on slow disks.
 
 use super::exerciser;
 use super::features::add_features;
 use crate::directive::Directive;
 use crate::feed;
 use crate::generate::{add, add_workload, any_host, dense_faults};
-use crate::grid::{BACKLOG, FREE_SPACE, HAS_FEED, HIGH_WATER, HISTORY, QUOTA, SCRUBS, TIMEOUT};
+use crate::grid::{
+    BACKLOG, BURST, FREE_SPACE, HAS_FEED, HIGH_WATER, HISTORY, QUOTA, SCRUBS, SHARDS, TIMEOUT,
+};
 use crate::tight_disks::MIN_FREE;
 use crate::{MS, SECOND};
 use chatroom_machine::{Duration, Instant};
@@ -40,6 +43,9 @@ pub(super) fn generate(seed: u64, profile: Profile) -> Plan {
     let choice = Choice::seed(seed).on("entities");
     if choice.on(BACKLOG.name).chance(20) {
         return backlog(seed, choice.on(BACKLOG.name));
+    }
+    if choice.on(BURST.name).chance(5) {
+        return burst(seed, choice.on(BURST.name));
     }
     let mut plan = dense_faults(seed, profile);
     plan.notes.insert("protocol".into(), "entities".into());
@@ -104,8 +110,8 @@ pub(super) fn generate(seed: u64, profile: Profile) -> Plan {
     plan
 }
 
-/// Returns a plan that has only the check of a backlog.
-fn backlog(seed: u64, choice: Choice) -> Plan {
+/// Returns a plan that only starts one server or three.
+fn without_faults(seed: u64, choice: Choice) -> Plan {
     let hosts = if choice.on("alone").chance(500) { 1 } else { 3 };
     let mut plan = Plan::new(seed, hosts, Instant::from_micros(600 * SECOND));
     plan.notes.insert("protocol".into(), "entities".into());
@@ -113,6 +119,20 @@ fn backlog(seed: u64, choice: Choice) -> Plan {
     for host in (0..hosts).map(Host) {
         plan.push(Instant::ZERO, Change::Start(host));
     }
+    plan
+}
+
+/// Returns a plan that has only the check of a burst.
+fn burst(seed: u64, choice: Choice) -> Plan {
+    let mut plan = without_faults(seed, choice);
+    SHARDS.set(&mut plan, choice.on("shards").between(48, 64));
+    BURST.set(&mut plan, choice.on("size").between(200_000, 250_000));
+    plan
+}
+
+/// Returns a plan that has only the check of a backlog.
+fn backlog(seed: u64, choice: Choice) -> Plan {
+    let mut plan = without_faults(seed, choice);
     if choice.on("large").chance(200) {
         BACKLOG.set(&mut plan, choice.on("size").between(20_000, 50_000));
     } else {
