@@ -245,11 +245,11 @@ class Context:
         | `*/10 * * * * *` | every ten seconds |
         | `@hourly`, `@daily`, `@weekly`, `@monthly`, `@yearly` | at the beginning of each, with weeks from Sunday |
 
-        `zone` is an IANA time zone name. Daylight saving time is handled as follows. If the expression has no `*` or
-        `/` in its time of day, a skipped time fires right after the gap, and a repeated time fires once. Any other
-        expression fires whenever the clock shows a matching time. A day that does not exist in a month is skipped, so
-        for the last day of each month, use `ctx.at` with a computed date. An invalid expression or zone fails the call
-        that sets it.
+        `zone` is an IANA time zone name. Daylight saving time is handled as follows. If the expression has no `*` and
+        no step above 1 in its time of day, a repeated time fires once, and a skipped time fires right after the gap if
+        that is on one of the expression's days. Any other expression fires whenever the clock shows a matching time. A
+        day that does not exist in a month is skipped, so for the last day of each month, use `ctx.at` with a computed
+        date. An invalid expression or zone fails the call that sets it.
         """
         wire.name(zone, "ctx.every: zone")
         try:

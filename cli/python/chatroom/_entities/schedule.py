@@ -1,4 +1,4 @@
-"""The dates of a schedule, in Unix milliseconds. cli/manifest/tests/schedules.txt keeps them consistent with Rust's."""
+"""The dates of a schedule, in Unix milliseconds. cli/manifest/tests/schedules.rs keeps them consistent with Rust's."""
 
 from __future__ import annotations
 
@@ -27,6 +27,8 @@ _NICKNAMES = {
 _PART = re.compile(r"(\w+)(?:-(\w+)(?:/([0-9]+))?)?|\*/([0-9]+)", re.ASCII)
 _LONGEST_MONTHS = (31, 29, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31)
 _DAY = timedelta(days=1)
+# Servers count through a range in 16 bits.
+_HIGHEST_COUNT = 0xFFFF
 
 
 class _Field(NamedTuple):
@@ -41,17 +43,24 @@ class _Field(NamedTuple):
             return list(range(self.lowest, self.highest + 1))
         return sorted({value for part in text.split(",") for value in self._range(part)})
 
+    def is_fixed(self, text: str) -> bool:
+        """Returns whether a valid field names its values. Like servers, it looks only at the last step."""
+        steps = re.findall("/([0-9]+)", text)
+        return "*" not in text and (not steps or int(steps[-1]) == 1)
+
     def _range(self, part: str) -> range:
         match = _PART.fullmatch(part)
         if match is None:
             raise ValueError(f"the {self.name} {part!r} is none of A, A-B, A-B/STEP and */STEP")
         first = self._value(match[1]) if match[1] else self.lowest
         last = self._value(match[2] or match[1]) if match[1] else self.highest
-        if first > 0 and (match[2] or "").upper() == "SUN":
+        if (match[2] or "").upper() == "SUN" and match[1].upper() != "SUN":
             last = self.highest
         step = int(match[3] or match[4] or 1)
         if first > last or step == 0:
             raise ValueError(f"the {self.name} {part!r} does not ascend")
+        if first + step > _HIGHEST_COUNT:
+            raise ValueError(f"the step of the {self.name} {part!r} is above {_HIGHEST_COUNT - first}")
         return range(first, last + 1, step)
 
     def _value(self, word: str) -> int:
@@ -74,7 +83,7 @@ _FIELDS = (
 
 class _Cron:
     def __init__(self, rule: str) -> None:
-        texts = _NICKNAMES.get(rule, rule).split()
+        texts = _NICKNAMES.get(rule.strip().lower(), rule).split()
         if len(texts) not in (5, 6):
             raise ValueError(f"it has {len(texts)} fields, not 5 or 6")
         texts = ["0", *texts][-6:]
@@ -83,7 +92,7 @@ class _Cron:
         self._weekdays = {weekday % 7 for weekday in weekdays}
         self._is_either_day_enough = "*" not in (texts[3], texts[5])
         # A fixed time is due once a day, whatever the clock does.
-        self._is_fixed = not re.search("[*/]", "".join(texts[:3]))
+        self._is_fixed = all(field.is_fixed(text) for field, text in zip(_FIELDS, texts[:3]))
         longest = max(_LONGEST_MONTHS[month - 1] for month in self._months)
         if not self._is_either_day_enough and self._days[0] > longest:
             raise ValueError("none of its months has such a day")
@@ -122,7 +131,9 @@ class _Cron:
             return []
         # The clock skips this time, at a moment between the two.
         offset = datetime.fromtimestamp(first, zone).utcoffset()
-        return [next(at for at in range(second, first + 1) if datetime.fromtimestamp(at, zone).utcoffset() == offset)]
+        end = next(at for at in range(second, first + 1) if datetime.fromtimestamp(at, zone).utcoffset() == offset)
+        # A gap can end at midnight, and nothing is due on a day that the rule does not have.
+        return [end] if self._has(datetime.fromtimestamp(end, zone).date()) else []
 
 
 @functools.lru_cache(maxsize=1024)
