@@ -160,7 +160,13 @@ impl Change {
     fn run(&self) -> Result<ExitCode, Failure> {
         let (Self::Plan(target) | Self::Apply { target, .. }) = self;
         let mut grid = Operator::new(target)?;
-        let (version, steps) = grid.plan()?;
+        let (version, steps) = match self {
+            Self::Apply {
+                only_new_entity_types: true,
+                ..
+            } => grid.plan_new_entity_types()?,
+            Self::Apply { .. } | Self::Plan(_) => grid.plan()?,
+        };
         if let Self::Plan(_) = self {
             grid.file.warn_of_group_agents();
         }
@@ -186,11 +192,7 @@ impl Change {
         else {
             return Ok(ExitCode::SUCCESS);
         };
-        // The metadata follows the agent with the most voters, which may be the new type.
-        let adds_entity_type = |step: &Step| {
-            matches!(step.kind, Kind::AddEntityType | Kind::Finish) || step.concerns(".table")
-        };
-        if *only_new_entity_types && !steps.iter().all(adds_entity_type) {
+        if *only_new_entity_types && !steps.iter().all(Step::adds_entity_type) {
             return Ok(ExitCode::from(3));
         }
         if !delete && steps.iter().any(|step| step.kind == Kind::Delete) {
@@ -226,7 +228,7 @@ struct Operator {
     file: GridFile,
     /// The request lines for `--reset`. Cleared once the grid has accepted the change.
     resets: String,
-    /// Those for `--add-type` and `--delete-type`.
+    /// Those for `--add-type`, `--delete-type` and `--only-new-entity-types`.
     types: String,
     dialler: Dialler,
     servers: Vec<SocketAddr>,
@@ -370,6 +372,20 @@ impl Operator {
         let reply = reply.map_err(RequestError::into_failure)?;
         let version = numbers(&reply, "plan").first().copied().unwrap_or_default();
         Ok((version, step::parse(&reply[1..])?))
+    }
+
+    /// Like [`plan`](Self::plan), but leaves a difference in voters to the operator, so that it does
+    /// not hold up a deploy. Servers of 0.1.6 can't do that, so they are asked only if it may help.
+    fn plan_new_entity_types(&mut self) -> Result<(u64, Vec<Step>), Failure> {
+        match self.plan() {
+            Ok((version, steps)) if steps.iter().all(Step::adds_entity_type) => {
+                Ok((version, steps))
+            }
+            first => {
+                self.types.push_str("@grid want keep-voters\n");
+                self.plan().or(first)
+            }
+        }
     }
 
     /// Starts the change if the grid's configuration is still at version `from`. Returns the new

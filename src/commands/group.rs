@@ -140,6 +140,7 @@ impl Group {
             behind,
             "certificate until",
             "undelivered",
+            "too few voters",
             "quota",
             "disk",
             "",
@@ -169,6 +170,7 @@ impl Group {
                 text("undelivered")
                     .zip(text("undelivered-seconds"))
                     .map(|(count, age)| format!("{count} for {age} s")),
+                missing_voters(member),
                 text("quota").map(|levels| levels.trim_matches(['[', ']']).to_owned()),
                 disk(member),
                 self.problem(member).map(|problem| format!("! {problem}")),
@@ -220,6 +222,16 @@ impl Group {
 
 /// The maximum number of agents that the column `role` lists for one server.
 const MAX_AGENTS: usize = 8;
+
+/// Describes the agents that have fewer voters than a server's file gives them.
+fn missing_voters(member: &Member) -> Option<String> {
+    let agents = member.list("too-few-voters");
+    let first = agents.first()?.replace(':', " has ").replace('/', " of ");
+    Some(match agents.len() - 1 {
+        0 => first,
+        more => format!("{first}, and {more} more"),
+    })
+}
 
 /// Describes a server's lack of disk space. It may refuse writes without lacking any itself.
 fn disk(member: &Member) -> Option<String> {

@@ -36,6 +36,7 @@ COLUMNS
     bytes behind              the most data that a peer has yet to deliver to this server
     slots behind              the same for a replicated log, in slots
     undelivered               how many messages to agents and entities wait, and for how long
+    too few voters            the agents with fewer voters than its file wants, until `grid apply`
     quota                     whether its store or ordered chat is nearly full, or full
     disk                      whether it refuses writes, is low on space, or has maintenance that
                               waits, and how much more space must be free
@@ -67,6 +68,8 @@ JSON
     receiving         the progress of incoming snapshots
     undelivered       how many messages to agents and entities its leaders have yet to deliver, once
                       the oldest has waited for a second; `undelivered-seconds` is its age
+    too-few-voters    the agents with fewer voters than in the file with which this server started,
+                      as NAME:ACTUAL/WANTED
     removed           the servers that have left the grid
     quota             the shards that are nearly-full (from 80 %) or full (from 99 %)
 

@@ -104,9 +104,31 @@ class Hosts(unittest.TestCase):
         self.assertEqual(app.chatroom(*restore).returncode, 0)
         self.assertEqual(self.attach(code("Lamp")).post("/Lamp/a/add"), (200, 2))
 
-    def test_the_first_type_of_five_servers_moves_the_metadata(self):
+    def test_the_first_type_of_five_servers_has_three_voters(self):
         self.serve(5, AUTO_CREATE)
         self.assertEqual(self.attach(code("Lamp")).post("/Lamp/a/add"), (200, 1))
+        self.grid.write(AUTO_CREATE, table("Lamp").replace("voters = 1", "voters = 3"))
+        self.assertIn("nothing to do", self.plan().stdout)
+
+    def test_only_an_operator_adds_the_voters_that_a_running_grid_lacks(self):
+        self.serve(3, AUTO_CREATE, table("Lamp"))
+        app = self.attach(code("Lamp"))
+        self.assertEqual(app.post("/Lamp/a/add"), (200, 1))
+        self.grid.write(AUTO_CREATE, table("Lamp").replace("voters = 1\n", ""))
+        self.grid.processes[1].terminate()
+        self.grid.processes[1].wait()
+        self.grid.start(1, "--state", ".", "--log", "error")
+        app.write(code("Lamp", "Fan"))
+        app.wait_for("added Fan")
+
+        def status() -> str:
+            return str(app.chatroom("status", "--grid", self.grid.file).stdout)
+
+        until(lambda: "Lamp has 1 of 3" in status(), "the status shows the difference")
+        self.assertRegex(self.plan().stdout, r"move Lamp/0 from server \d to servers 0, 1, 2")
+        self.assertEqual(self.apply(app), 0)
+        until(lambda: "too few voters" not in status(), "the difference is gone")
+        self.assertEqual(app.post("/Lamp/a/add"), (200, 2))
 
     def test_a_stale_file_undoes_no_change(self):
         self.serve(1, AUTO_CREATE, table("Lamp", shards=2))

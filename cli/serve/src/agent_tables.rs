@@ -39,6 +39,8 @@ const MAX_MISTAKES: usize = 20;
 #[derive(Debug, Default)]
 pub(crate) struct AgentTables {
     agents: Vec<AgentSpec>,
+    /// The names of those without `voters`, whose default depends on their type and the servers.
+    without_voters: BTreeSet<String>,
     /// The zone of each server, by id.
     zones: Vec<String>,
     /// The servers with `removed = true`.
@@ -99,6 +101,9 @@ impl AgentTables {
         let Some(settings) = table.get_ref().as_table() else {
             return Err(source.invalid_value(&name, table, "expected a table"));
         };
+        if !settings.contains_key("voters") {
+            self.without_voters.insert(agent.name.clone());
+        }
         let mut note = |setting: &str, line| {
             let setting = (agent.name.clone(), setting.to_owned());
             self.lines.insert(setting, line);
@@ -150,7 +155,7 @@ impl AgentTables {
     /// agents, the servers' zones and `removed` flags must be equal too.
     pub(crate) fn equals(&self, other: &Self) -> bool {
         let has_agents = !(self.is_empty() && other.is_empty());
-        self.agents == other.agents
+        self.unchecked(&[]).agents == other.unchecked(&[]).agents
             && (self.zones == other.zones && self.removed == other.removed || !has_agents)
     }
 
@@ -164,6 +169,11 @@ impl AgentTables {
         };
         for server in &self.removed {
             composition.remove_server(*server);
+        }
+        for (index, agent) in self.agents.iter().enumerate() {
+            if self.without_voters.contains(&agent.name) {
+                composition.agents[index].voters = composition.default_voters(agent);
+            }
         }
         composition
     }

@@ -39,6 +39,7 @@ mod supervisor;
 #[cfg(unix)]
 mod what_if;
 
+pub use chatroom_agents::DEFAULT_VOTERS;
 pub use chatroom_host::main;
 pub use choice::Choice;
 pub use replay::replay;

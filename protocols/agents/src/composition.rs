@@ -11,6 +11,8 @@ use core::fmt;
 
 /// The maximum number of agents.
 pub const MAX_AGENTS: usize = 1 << 16;
+/// The fewest voters that survive the loss of a server. More would slow every commit down.
+pub const DEFAULT_VOTERS: u32 = 3;
 /// The maximum length of names in bytes.
 const MAX_NAME: usize = 63;
 /// Stands for the zone of a server that was removed from the grid. No real zone has this name.
@@ -238,6 +240,19 @@ impl Composition {
         self.zones
             .get(server as usize)
             .is_some_and(|zone| zone == REMOVED)
+    }
+
+    /// Returns the number of voters for an agent whose file names none: [`DEFAULT_VOTERS`], or one
+    /// on each server that it may use if those are fewer. `zones` must list every server.
+    #[must_use]
+    pub fn default_voters(&self, agent: &AgentSpec) -> u32 {
+        if self.is_group(agent) {
+            // It replicates in its own way.
+            return 1;
+        }
+        let servers = 0..self.zones.len() as u32;
+        let usable = servers.filter(|id| agent.may_use(*id) && !self.is_removed(*id));
+        (usable.count() as u32).clamp(1, DEFAULT_VOTERS)
     }
 
     /// Validates the composition for a grid of `servers` servers, and returns all errors.

@@ -121,7 +121,7 @@ mod window;
 
 pub use agent::{Address, Agent, Key, MAX_MESSAGE, Turn, TurnId};
 pub use agent_type::{AgentType, Guard};
-pub use composition::{AgentSpec, Composition, MAX_AGENTS, Mistake};
+pub use composition::{AgentSpec, Composition, DEFAULT_VOTERS, MAX_AGENTS, Mistake};
 #[cfg(feature = "simulation")]
 #[doc(hidden)]
 pub use entities::driver;

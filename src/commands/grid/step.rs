@@ -33,8 +33,14 @@ impl Step {
         self.kind == Kind::Delete && self.concerns(name)
     }
 
+    /// Returns whether this step can be part of a change that only adds entity types.
+    pub(super) fn adds_entity_type(&self) -> bool {
+        // The metadata follows the agent with the most voters, which may be the new type.
+        matches!(self.kind, Kind::AddEntityType | Kind::Finish) || self.concerns(".table")
+    }
+
     /// Returns whether this step changes the agent `name`.
-    pub(super) fn concerns(&self, name: &str) -> bool {
+    fn concerns(&self, name: &str) -> bool {
         self.action.split(' ').nth(1) == Some(name)
     }
 }

@@ -1,12 +1,11 @@
 //! The changes that `chatroom run` makes to a grid file. They keep the user's comments and layout.
 
+use chatroom_serve::DEFAULT_VOTERS;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use toml_edit::visit_mut::VisitMut;
 use toml_edit::{ArrayOfTables, DocumentMut, Formatted, Item, Table, Value, value};
 
-/// More voters only slow a type down.
-const MAX_VOTERS: usize = 5;
 const HEADER: &str = "\
 # `chatroom run` appends new entity types to this file. After editing a type, run
 # `chatroom grid apply` with this file.
@@ -42,7 +41,7 @@ pub(super) fn add_types(document: &mut DocumentMut, types: &[String], servers: u
     for name in &new {
         let mut agent: Table = [
             ("type", Value::from("entity")),
-            ("voters", (servers.min(MAX_VOTERS) as i64).into()),
+            ("voters", (servers as i64).min(DEFAULT_VOTERS.into()).into()),
             // An agent without `shards` could never be split.
             ("shards", 1.into()),
         ]
@@ -116,7 +115,7 @@ mod tests {
             assert!(add_types(&mut document, &["Till".into(), "Cart".into()], 9));
             let text = document.to_string();
             let read: DocumentMut = text.parse().unwrap();
-            assert_eq!(read["agent"]["Till"]["voters"].as_integer(), Some(5));
+            assert_eq!(read["agent"]["Till"]["voters"].as_integer(), Some(3));
             assert!(read["agent"]["Cart"].get("voters").is_none(), "{text}");
             // The first agent gets the clients that name none.
             assert!(text.find("Cart") < text.find("Till"), "{text}");

@@ -120,3 +120,30 @@ fn a_thousand_agents_are_checked_at_once() {
     // The limit is generous, because an unoptimised build is several times slower.
     chatroom_kit::within("the check", begun.elapsed(), Duration::from_secs(1));
 }
+
+#[test]
+fn an_agent_has_three_voters_or_one_on_each_server_that_it_may_use() {
+    let voters = |servers: &str, settings: &str| {
+        let file = GridFile::parse("grid.toml", &format!("{servers}[agent.a]\n{settings}\n"));
+        let file = file.unwrap();
+        let voters = file.agents(&crate::agent_types::types()).unwrap().agents[0].voters;
+        assert!(file.orders().contains(&format!(" voters={voters}")));
+        voters
+    };
+    for count in 1..=6 {
+        let servers = example(count);
+        for settings in [
+            "type = 'kv'",
+            "type = 'kv'\nby = 'chain'",
+            "type = 'locks'\ndurable = false",
+            "type = 'entity'\nshards = 4",
+        ] {
+            assert_eq!(voters(&servers, settings), count.min(3), "{settings}");
+        }
+        assert_eq!(voters(&servers, "type = 'kv'\nvoters = 1"), 1);
+        assert_eq!(voters(&servers, "type = 'kv'\nservers = [0]"), 1);
+    }
+    let removed = example(3).replace("id = 1", "id = 1\nremoved = true");
+    assert_eq!(voters(&removed, "type = 'kv'"), 2);
+    assert_eq!(error_of("[agent.talk]\ntype = 'fifo'\n"), "valid");
+}

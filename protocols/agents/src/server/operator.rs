@@ -27,8 +27,6 @@ pub(super) const TYPED_STEPS: &str = "typed-steps";
 /// The most entity types after a change. Each has a route to each, so the work of a plan grows with
 /// the square of their number. Even with the shortest names, few more would fit into [`MAX_TABLE`].
 const MAX_ENTITY_TYPES: usize = 400;
-/// The most voters of an entity type with default settings. More would only slow its commits down.
-const MAX_DEFAULT_VOTERS: usize = 5;
 
 /// An administrative command. Except for `want` and `trace`, its reply is one line, whose parts are
 /// separated by tabs.
@@ -42,6 +40,7 @@ pub enum Order<'a> {
     ///
     /// The item `keep-types` wants all entity types that the grid has, after which `add-type NAME`
     /// and `delete-type NAME` make exceptions. Those without an `agent` item get default settings.
+    /// The item `keep-voters` leaves every agent that the grid has with its number of voters.
     Want(&'a str),
     /// `@grid plan`: replies `plan VERSION`, then the steps that lead from that table version to
     /// the desired configuration. Changes nothing. After `@grid want typed-steps`, each step has
@@ -113,8 +112,7 @@ impl Composition {
     fn add_entity_types(&mut self, mut names: Vec<&str>) {
         let mut known: BTreeSet<_> = self.agents.iter().map(|agent| agent.name.clone()).collect();
         names.retain(|name| known.insert(String::from(*name)));
-        let servers = (0..self.zones.len() as u32).filter(|id| !self.is_removed(*id));
-        let voters = servers.count().min(MAX_DEFAULT_VOTERS) as u32;
+        let voters = self.default_voters(&AgentSpec::entity_type(""));
         self.agents.extend(names.into_iter().map(|name| AgentSpec {
             voters,
             // An agent without `shards` could never be split.
@@ -187,6 +185,7 @@ impl Planner<'_> {
         let is_setting = |line: &&str| !line.starts_with(RESET) && *line != TYPED_STEPS;
         // Each has its place, since the first agent is the clients' default.
         let mut entity_types = BTreeMap::new();
+        let mut kept_voters = BTreeMap::new();
         for (number, line) in lines.lines().filter(is_setting).enumerate() {
             if let Some(spec) = line.strip_prefix("agent ") {
                 goal.agents.push(spec.parse::<AgentSpec>()?);
@@ -196,6 +195,9 @@ impl Planner<'_> {
                 for (index, agent) in present.enumerate() {
                     entity_types.entry(&*agent.name).or_insert((number, index));
                 }
+            } else if line == "keep-voters" {
+                let agents = self.groups.directory.table.wanted();
+                kept_voters.extend(agents.map(|agent| (&agent.name, agent.voters)));
             } else if let Some(name) = line.strip_prefix("add-type ") {
                 entity_types.entry(name).or_insert((number, 0));
             } else if let Some(name) = line.strip_prefix("delete-type ") {
@@ -212,6 +214,9 @@ impl Planner<'_> {
         let mut names: Vec<_> = entity_types.keys().copied().collect();
         names.sort_by_key(|name| entity_types[name]);
         goal.add_entity_types(names);
+        for agent in &mut goal.agents {
+            agent.voters = *kept_voters.get(&agent.name).unwrap_or(&agent.voters);
+        }
         goal.check_entity_routes()?;
         // Group agents are configured by each server's file, not by the table.
         let mut goal = goal.without_groups().with_implicit_routes();

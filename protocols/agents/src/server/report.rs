@@ -8,7 +8,7 @@ use super::usage::{describe_usage, usage_gauges};
 use crate::entity_host::{self, EntityHost};
 use crate::replica::{Undelivered, Unready};
 use crate::state::Scope;
-use alloc::collections::BTreeSet;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -95,8 +95,9 @@ impl Report<'_> {
         };
         let receiving = self.describe_downloads();
         let undelivered = self.describe_undelivered();
+        let voters = self.describe_missing_voters();
         format!(
-            "agents={} table={} leads=[{}] follows=[{}] lacking=[{}]{lost}{receiving}{undelivered}{}{}",
+            "agents={} table={} leads=[{}] follows=[{}] lacking=[{}]{lost}{receiving}{undelivered}{voters}{}{}",
             self.groups.directory.names().count(),
             self.groups.directory.table.version,
             names(true),
@@ -106,6 +107,23 @@ impl Report<'_> {
                 .describe_removed(&self.groups.directory.table),
             describe_usage(self.groups, MAX_NAMES)
         )
+    }
+
+    /// Returns the status field with the agents that have fewer voters than this server's file
+    /// gives them, each as `NAME:ACTUAL/WANTED`, if there are any.
+    fn describe_missing_voters(&self) -> String {
+        let running = self.groups.directory.table.wanted();
+        let running: BTreeMap<_, _> = running.map(|spec| (&spec.name, spec.voters)).collect();
+        let short = self.groups.setup.file.agents.iter().filter_map(|spec| {
+            let voters = *running.get(&spec.name)?;
+            (voters < spec.voters).then(|| format!("{}:{voters}/{}", spec.name, spec.voters))
+        });
+        let short: Vec<_> = short.take(MAX_NAMES).collect();
+        if short.is_empty() {
+            String::new()
+        } else {
+            format!(" too-few-voters=[{}]", short.join(","))
+        }
     }
 
     /// Returns the messages that each local replica has yet to deliver, with its group's name.

@@ -92,11 +92,15 @@ impl TableEntry {
             };
             return Some(("shards", shards, why.into()));
         }
-        if !spec.durable
-            && (spec.voters, spec.shards, &spec.servers) != (was.voters, was.shards, &was.servers)
-        {
-            let why =
-                format!("the voters, shards and servers of such an agent can't change: {ANEW}");
+        if !spec.durable && spec.voters != was.voters {
+            let why = format!(
+                "the voters of such an agent can't change from {0} to {1}: write voters = {0}, or {ANEW}",
+                was.voters, spec.voters
+            );
+            return Some(("durable", "false".into(), why));
+        }
+        if !spec.durable && (spec.shards, &spec.servers) != (was.shards, &was.servers) {
+            let why = format!("the shards and servers of such an agent can't change: {ANEW}");
             return Some(("durable", "false".into(), why));
         }
         let mut hosts = self.groups.iter().flat_map(Group::hosts);
@@ -471,7 +475,7 @@ mod tests {
             (
                 "a type=kv durable=false",
                 "a type=kv durable=false voters=3",
-                "durable = false: the voters",
+                "durable = false: the voters of such an agent can't change from 1 to 3: write voters = 1",
             ),
             (
                 "a type=kv",
