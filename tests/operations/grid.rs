@@ -288,6 +288,22 @@ fn check_enforces_the_limit_on_entity_types() {
 }
 
 #[test]
+fn too_many_shards_pass_neither_the_check_nor_a_first_start() {
+    let store = |number| format!("[agent.s{number}]\ntype = \"kv\"\nshards = 1024\n");
+    let most = on(&[host()]) + &(0..16).map(store).collect::<String>();
+    let file = GridFile::new(&most);
+    assert!(run(&format!("grid check {file}")).status.success());
+    file.write(&(most + "[agent.whole]\ntype = \"kv\"\n"));
+    for command in [format!("grid check {file}"), file.serve(0, "")] {
+        let output = run(&command);
+        let said = text(&output.stderr);
+        assert!(!output.status.success(), "{said}");
+        let why = "16385 shards in all: expected at most 16384";
+        assert!(said.contains(why), "{said}");
+    }
+}
+
+#[test]
 fn ambiguous_server_selection_is_an_error() {
     let file = GridFile::new(&on(&[host(), host()]));
     for (line, expected) in [

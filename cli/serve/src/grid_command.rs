@@ -143,7 +143,7 @@ impl GridCommand {
                 simulate,
             } => {
                 let file = GridFile::read(path)?;
-                file.check_entity_routes(&self.types)?;
+                file.check_size(&self.types)?;
                 let (first, first_options) = self.check(&file, 0)?;
                 // Most servers differ only in their addresses, so one check covers them all.
                 let mut checked = BTreeSet::from([file.host.check_key(0)]);

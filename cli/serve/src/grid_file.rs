@@ -92,12 +92,17 @@ impl GridFile {
         composition.map_err(|mistakes| Failure::usage(mistakes, hint))
     }
 
-    /// Applies the limit of `grid apply` to the entity types. A server that has more still starts.
-    pub(crate) fn check_entity_routes(&self, types: &[AgentType]) -> Result<(), Failure> {
-        let checked = self.agents.unchecked(types).check_entity_routes();
-        checked.map_err(|mistake| {
+    /// Applies the limits of `grid apply` to the entity types and the shards. A grid that already
+    /// has more still restarts.
+    pub(crate) fn check_size(&self, types: &[AgentType]) -> Result<(), Failure> {
+        let agents = self.agents.unchecked(types);
+        agents.check_entity_routes().map_err(|mistake| {
             let hint = "let similar entities share a type, and tell them apart by their keys";
             Failure::usage(self.locate(&mistake), hint)
+        })?;
+        agents.check_shard_count().map_err(|mistake| {
+            let hint = "begin with fewer shards: `grid apply` can split them when they grow";
+            Failure::usage(mistake, hint).at(self.host.path())
         })
     }
 

@@ -11,6 +11,9 @@ use core::fmt;
 
 /// The maximum number of agents.
 pub const MAX_AGENTS: usize = 1 << 16;
+/// The most shards of a grid with a table, counting an agent without `shards` as one. Even an empty
+/// replica takes about 16 kB of memory, and has to be created and stored before a server is ready.
+const MAX_SHARDS: u64 = 1 << 14;
 /// The fewest voters that survive the loss of a server. More would slow every commit down.
 pub const DEFAULT_VOTERS: u32 = 3;
 /// The maximum length of names in bytes.
@@ -253,6 +256,26 @@ impl Composition {
         let servers = 0..self.zones.len() as u32;
         let usable = servers.filter(|id| agent.may_use(*id) && !self.is_removed(*id));
         (usable.count() as u32).clamp(1, DEFAULT_VOTERS)
+    }
+
+    /// Checks the total number of shards. This is not one of the [`mistakes`](Self::mistakes),
+    /// because a grid that already has more must still restart.
+    ///
+    /// # Errors
+    /// There are too many shards.
+    #[doc(hidden)]
+    pub fn check_shard_count(&self) -> Result<(), String> {
+        let shards = self.agents.iter().map(|agent| agent.shards.unwrap_or(1));
+        // An agent with an impossible number is reported as a mistake of its own.
+        let count: u64 = shards
+            .map(|shards| u64::from(shards.min(BUCKETS.into())))
+            .sum();
+        if count > MAX_SHARDS {
+            return Err(format!(
+                "the grid would have {count} shards in all: expected at most {MAX_SHARDS}"
+            ));
+        }
+        Ok(())
     }
 
     /// Validates the composition for a grid of `servers` servers, and returns all errors.

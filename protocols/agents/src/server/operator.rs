@@ -218,6 +218,7 @@ impl Planner<'_> {
             agent.voters = *kept_voters.get(&agent.name).unwrap_or(&agent.voters);
         }
         goal.check_entity_routes()?;
+        goal.check_shard_count()?;
         // Group agents are configured by each server's file, not by the table.
         let mut goal = goal.without_groups().with_implicit_routes();
         if goal.agents.is_empty() {

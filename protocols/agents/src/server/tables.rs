@@ -51,6 +51,10 @@ impl Agents {
                 cx.emit(AgentsEvent::Outdated);
             }
             self.set_table(cx, table);
+        } else if self.setup.file.has_table
+            && let Err(why) = self.setup.file.check_shard_count()
+        {
+            return self.refusal.refuse(why);
         } else {
             self.versions.checksum = hash(&self.groups.directory.table.to_bytes());
         }
