@@ -81,6 +81,13 @@ def fault_kinds(text):
     return kinds
 
 
+def shared_path(text):    # type: (str) -> str
+    path = os.path.abspath(os.path.expanduser(text))
+    if not text or not os.path.exists(path) or os.path.realpath(path) in ("/", "/tmp"):
+        raise argparse.ArgumentTypeError("%r: expected an existing file or folder, other than / and /tmp" % text)
+    return path
+
+
 def arguments(argv):
     parser = installed.Parser(
         prog=installed.reworded("grading.py"), description="Runs every script of a folder through master.py.",
@@ -157,6 +164,12 @@ def arguments(argv):
     marking.add_argument("--hide", action="append", default=[], metavar="DIR|LIST",
                          help="a further folder that submissions must not see, or a text file that lists paths; may be"
                               " given several times")
+    marking.add_argument("--share", action="append", default=[], metavar="PATH", type=shared_path,
+                         help="a file or folder that submissions may read, besides the system, toolchains and package"
+                              " caches; may be given several times")
+    marking.add_argument("--share-env", action="append", default=[], metavar="NAME",
+                         help="a variable that submissions get although it looks like a credential; may be given"
+                              " several times")
     marking.add_argument("--browser", action="store_true",
                          help="show one submission's run of FILE on the page of `chatroom up`, instead of marking it")
     options = parser.parse_args(argv)
@@ -189,8 +202,8 @@ def arguments(argv):
         parser.error("--weights needs a file and --submission")
     if options.weights and (options.points or options.fail_fast):
         parser.error("--weights cannot be combined with --points or --fail-fast")
-    if options.hide and not options.submission:
-        parser.error("--hide needs --submission")
+    if (options.hide or options.share or options.share_env) and not options.submission:
+        parser.error("--hide, --share and --share-env need --submission")
     for path in options.report:
         if not path.endswith((".xml", ".json", ".csv")):
             parser.error("--report %s: expected a name that ends with .xml, .json or .csv" % path)

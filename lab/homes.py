@@ -1,7 +1,7 @@
 """A submission's private home directory. Python 2.7 and 3.
 
-It starts with the contents of the user's home directory, so that toolchains and settings work. It keeps what
-the build installs, and each case gets a temporary copy.
+It starts with the parts of the user's home directory that visibility.py lists, so that toolchains work. It keeps
+what the build installs, and each case gets a temporary copy.
 """
 import contextlib
 import os
@@ -10,6 +10,8 @@ import tempfile
 
 from chatroom_lab.archives import is_inside
 from chatroom_lab.handed_in import special
+from chatroom_lab.mounts import make_mount_point
+from chatroom_lab.visibility import View, is_within, users_home  # noqa: F401
 
 MYPY = False
 if MYPY:
@@ -29,10 +31,6 @@ SEARCH_PATHS = ("NODE_PATH", "PATH", "PYTHONPATH")
 LARGE_FILE = 1 << 20    # bytes; package managers replace a larger file instead of editing it, so a link will do
 
 
-def users_home():   # type: () -> str
-    return os.path.realpath(os.path.expanduser("~"))
-
-
 class LayeredHome(object):
     """With namespaces: overlays on the user's home directory, at its usual path."""
 
@@ -47,7 +45,7 @@ class LayeredHome(object):
         return ["--home=" + self.path] + ["--layer=" + layer for layer in self.layers]
 
     def variables(self):    # type: () -> dict[str, str]
-        return {"HOME": self.path}
+        return {"HOME": self.path, "TMPDIR": "/tmp"}
 
     @contextlib.contextmanager
     def changing(self):     # type: () -> Iterator[list[str]]
@@ -58,11 +56,12 @@ class LayeredHome(object):
 
 
 class LinkedHome(object):
-    """Without namespaces: a folder with copies of the user's libraries, and symbolic links to everything else."""
+    """Without namespaces: a folder with copies of the user's libraries, and symbolic links to the toolchains."""
 
-    def __init__(self, path):   # type: (str) -> None
+    def __init__(self, path, shown):    # type: (str, list[str]) -> None
         self.path = path
         self.original = users_home()
+        self.shown = shown
         self.libraries = set(LIBRARIES).union(self.places(LIBRARY_VARIABLES).values())
         self.caches = set(CACHES).union(self.places(CACHE_VARIABLES).values())
 
@@ -82,6 +81,17 @@ class LinkedHome(object):
         folder = os.path.join(self.original, place)
         for name in os.listdir(folder) if os.access(folder, os.R_OK | os.X_OK) else []:
             self.add(os.path.join(place, name), is_library)
+
+    def fill_shown(self):   # type: () -> None
+        if self.original in map(os.path.realpath, self.shown):
+            self.fill()
+            return
+        done = []   # type: list[str]
+        for place in sorted(filter(None, map(self.place_of, self.shown))):
+            if not any(is_within(place, each) for each in done + list(self.caches)):
+                make_mount_point(os.path.dirname(os.path.join(self.path, place)), False)
+                self.add(place, any(is_within(place, each) for each in self.libraries))
+                done.append(place)
 
     def add(self, place, is_library):   # type: (str, bool) -> None
         source, target = os.path.join(self.original, place), os.path.join(self.path, place)
@@ -117,10 +127,11 @@ class LinkedHome(object):
         shutil.copytree(self.path, path, symlinks=True, ignore=skipped)
         for place in shared:
             os.symlink(os.path.join(self.path, place), os.path.join(path, place))
-        return LinkedHome(path)
+        return LinkedHome(path, self.shown)
 
     def sandbox_options(self):      # type: () -> list[str]
-        return []
+        """All runs share the temporary folders, which also hold this home directory."""
+        return ["--write=/tmp", "--write=" + tempfile.gettempdir()]
 
     def variables(self):    # type: () -> dict[str, str]
         places = self.places(LIBRARY_VARIABLES + CACHE_VARIABLES + OTHER_VARIABLES)
@@ -147,10 +158,10 @@ def is_small_file(path):    # type: (str) -> bool
     return os.path.isfile(path) and os.access(path, os.R_OK) and os.path.getsize(path) <= LARGE_FILE
 
 
-def create(scratch, hidden, has_namespaces):    # type: (str, list[str], bool) -> LayeredHome | LinkedHome
+def create(scratch, view, has_namespaces):    # type: (str, View, bool) -> LayeredHome | LinkedHome
     folder = tempfile.mkdtemp(prefix="home-", dir=scratch)
     if has_namespaces:
-        return LayeredHome(folder, hidden)
-    home = LinkedHome(folder)
-    home.fill()
+        return LayeredHome(folder, view.hidden)
+    home = LinkedHome(folder, view.shown)
+    home.fill_shown()
     return home

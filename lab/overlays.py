@@ -41,10 +41,13 @@ class Overlays(object):
         """Mounts a writable copy of the folder `original` at `path`."""
         if not any(obstacle.startswith(path + "/") for obstacle in self.obstacles):
             self.mount_overlay(path, original)
-            return
+        else:
+            self.add_parts(path, original, os.listdir(original))
+
+    def add_parts(self, path, original, names):     # type: (str, str, list[str]) -> None
+        """Mounts a writable folder at `path` that has copies of these relative paths in `original`."""
         skeleton = self.new_folder()
-        pending = [name for name in os.listdir(original)
-                   if add_to_skeleton(os.path.join(original, name), os.path.join(skeleton, name))]
+        pending = [name for name in names if add_to_skeleton(os.path.join(original, name), os.path.join(skeleton, name))]
         self.mount_overlay(path, skeleton)
         for name in pending:
             if os.path.join(path, name) not in self.reserved:
@@ -111,6 +114,7 @@ def add_to_skeleton(original, path):    # type: (str, str) -> bool
     """Copies a link or a small file. For anything else, creates a mount point and returns True."""
     try:
         status = os.lstat(original)
+        make_mount_point(os.path.dirname(path), False)
         if stat.S_ISLNK(status.st_mode):
             os.symlink(os.readlink(original), path)
         elif stat.S_ISREG(status.st_mode) and status.st_size <= SMALL_FILE:

@@ -42,6 +42,10 @@ def command(script, submission, options):   # type: (str, str | None, Namespace)
         words += ["--output", argument(options.kept)]
     for path in options.hide:
         words += ["--hide", argument(path)]
+    for path in options.share:
+        words += ["--share", argument(path)]
+    for name in options.share_env:
+        words += ["--share-env", quoted(name)]
     return " ".join(words)
 
 

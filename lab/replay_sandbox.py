@@ -6,7 +6,7 @@ import subprocess
 import sys
 import tempfile
 
-from chatroom_lab import handed_in, scratch_folders, submissions, texts
+from chatroom_lab import handed_in, scratch_folders, submissions, texts, visibility
 from chatroom_lab.grader_jobs import catch_signals
 from chatroom_lab.grader_options import arguments
 from chatroom_lab.grader_output import print_text
@@ -58,7 +58,7 @@ def prepare(path, servers, scratch):    # type: (str, str, str) -> ShownCase
     options.dir = scratch
     submissions.check_namespaces(options)
     submission = submissions.Submission("servers", servers, os.path.join(scratch, "output", "servers"), options)
-    submission.hidden = [scratch] + submissions.hidden_paths([servers], options)
+    submission.view = visibility.View([scratch] + submissions.hidden_paths([servers], options), options)
     submission.readable.append(script)
     submission.prepare(scratch)
     if submission.broken or submission.unmarked:

@@ -22,7 +22,7 @@ import sys
 
 import fcntl
 
-from chatroom_lab import installed
+from chatroom_lab import installed, landlock
 from chatroom_lab.mounts import BIND, PRIVATE, READ_ONLY, RECURSIVE, REMOUNT, make_mount_point, mount, mount_table
 from chatroom_lab.namespaces import NEW_NETWORK, NEW_USER, set_up_network, system, unshare
 from chatroom_lab.overlays import Overlays
@@ -48,10 +48,17 @@ MIB = 1 << 20
 LATER_THREADS = 4096    # room for the cases that start later, if there is no user namespace
 
 
-def python_prefix():
-    """Returns sys.prefix, which misses a virtual environment under `python3 -S`."""
-    folder = os.path.dirname(os.path.dirname(sys.executable))
-    return folder if os.path.exists(os.path.join(folder, "pyvenv.cfg")) else sys.prefix
+def links_on_the_way(path):     # type: (str) -> dict[str, str]
+    """Returns the symbolic links through which an existing path leads, each with its target."""
+    if path == os.path.dirname(path):
+        return {}
+    links = links_on_the_way(os.path.dirname(path))
+    folder = os.path.realpath(os.path.dirname(path))
+    link = os.path.join(folder, os.path.basename(path))
+    if os.path.islink(link):
+        links[link] = os.readlink(link)
+        links.update(links_on_the_way(os.path.join(folder, links[link]).rstrip("/")))
+    return links
 
 
 class Files(object):
@@ -59,24 +66,26 @@ class Files(object):
 
     def __init__(self, options):
         # What each folder becomes: "empty", "read" (only), "write", or "copy", which writes to a
-        # separate layer that is removed with the sandbox.
-        self.folders = {"/tmp": "empty", os.path.dirname(os.path.dirname(os.path.realpath(__file__))): "read"}
-        # If `lab` is a symbolic link, master.py is beside the link.
-        self.folders[os.path.realpath(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))] = "read"
-        copies = options.copy + ([options.home] if options.home else [])
-        for kind, paths in (("read", options.read), ("copy", copies), ("write", options.write),
-                            ("empty", options.hide)):
+        # separate layer that is removed with the sandbox. "home" is a copy of only what is shown in it.
+        self.folders = {}
+        self.links = {}
+        home = [options.home] if options.home else []
+        for kind, paths in (("empty", options.close), ("show", options.show), ("read", options.read),
+                            ("copy", options.copy), ("write", options.write), ("empty", options.hide)):
             self.folders.update((os.path.realpath(path), kind) for path in paths if os.path.exists(path))
-        self.folders.update({"/tmp": "empty"})      # also if it is the home directory
+        for path in map(os.path.realpath, home):
+            self.folders[path] = "copy" if self.folders.get(path) in ("show", "copy") else "home"
+        for path in filter(os.path.exists, options.show + home):
+            self.links.update(links_on_the_way(os.path.abspath(path)))
+        self.folders["/tmp"] = "empty"      # also if it is the home directory
         self.folders.pop("/", None)
-        # This interpreter also runs inside the sandbox, and may belong to a virtual environment in a
-        # hidden folder.
-        environment = os.path.realpath(python_prefix())
-        if self.around(environment) == "empty":
-            self.folders[environment] = "read"
-        # What is in an empty folder need not be hidden. There may be thousands of submissions.
+        # Only what changes the view needs a mount. There may be thousands of submissions.
         self.folders = dict((path, kind) for path, kind in self.folders.items()
-                            if (kind, self.around(path)) != ("empty", "empty"))
+                            if kind not in ("empty", "show") or path == "/tmp"
+                            or (kind == "show") == (self.around(path) in ("empty", "home")))
+        self.in_home = [path for path, kind in self.folders.items() if (kind, self.around(path)) == ("show", "home")]
+        for path in self.in_home:
+            del self.folders[path]
         self.options = options
         self.overlays = None
 
@@ -101,6 +110,10 @@ class Files(object):
             self.arrange_one(path, self.folders[path], original)
         for descriptor in opened.values():
             os.close(descriptor)
+        for link, target in self.links.items():
+            if not os.path.lexists(link):
+                make_mount_point(os.path.dirname(link), False)
+                os.symlink(target, link)
         if self.options.home and os.path.isfile("/etc/passwd"):
             self.register_home()
         self.overlays.seal()
@@ -121,6 +134,8 @@ class Files(object):
             mount("tmpfs", path, "tmpfs", data="mode=1777,size=" + TMP_SIZE)
         elif kind == "copy":
             self.overlays.add(path, original)
+        elif kind == "home":
+            self.overlays.add_parts(path, original, [os.path.relpath(part, path) for part in self.in_home])
         else:
             mount(original, path, flags=BIND | RECURSIVE)
 
@@ -305,6 +320,13 @@ def execute(command):
         os._exit(127)
 
 
+def readable(options):
+    """Returns what the program may read without namespaces."""
+    holes = set(map(os.path.realpath, options.close + options.hide))
+    tops = map(os.path.realpath, ["/"] + options.show + options.read + options.copy)
+    return [part for top in tops for part in landlock.without(top, holes)] + list(map(os.path.realpath, options.write))
+
+
 def run_bare(options):
     """Runs the command without namespaces, but with limits. Returns the exit status."""
     system("prctl", ADOPT_ORPHANS, 1, 0, 0, 0)
@@ -312,6 +334,8 @@ def run_bare(options):
     if command == 0:
         os.setsid()     # for its share of the processors, as in `run`
         limit(options)
+        if landlock.is_available():
+            landlock.limit_reading(readable(options))
         execute(options.command)
     # No namespace ends with this process, so it must outlive the signal to kill the command's descendants.
     signal.signal(signal.SIGALRM, lambda *_: os.kill(command, signal.SIGKILL))
@@ -393,17 +417,23 @@ def arguments(argv):
     parser = argparse.ArgumentParser(
         prog="sandbox.py", description="Runs a command in separate Linux namespaces, with limits.")
     parser.add_argument("--hide", action="append", default=[], metavar="DIR", help="a folder that appears empty")
+    parser.add_argument("--close", action="append", default=[], metavar="DIR",
+                        help="like --hide, unless another option names the same folder")
+    parser.add_argument("--show", action="append", default=[], metavar="PATH",
+                        help="like --read, with the symbolic links that lead to it; in --home, like --copy")
     parser.add_argument("--read", action="append", default=[], metavar="PATH",
                         help="a file or folder that may be read even if the folder around it is hidden")
     parser.add_argument("--write", action="append", default=[], metavar="DIR", help="a folder that may be written to")
     parser.add_argument("--copy", action="append", default=[], metavar="DIR",
                         help="a writable folder whose changes are discarded when the command ends")
-    parser.add_argument("--home", metavar="DIR", help="like --copy, and the user's home directory in /etc/passwd")
+    parser.add_argument("--home", metavar="DIR",
+                        help="the user's home directory: a writable folder that has only what --show names in it")
     parser.add_argument("--save-layer", metavar="DIR", help="an empty folder that keeps the changes to the copies")
     parser.add_argument("--layer", action="append", default=[], metavar="DIR",
                         help="start with the changes that --save-layer has kept")
     parser.add_argument("--no-namespaces", action="store_true",
-                        help="only apply the limits, and kill the processes that remain")
+                        help="only apply the limits, forbid reading hidden files if the kernel has Landlock, and kill"
+                             " the processes that remain")
     parser.add_argument("--network", action="store_true", help="keep the machine's network")
     parser.add_argument("--memory", type=int, default=1024, metavar="MIB",
                         help="memory of all processes together (default 1024)")

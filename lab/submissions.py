@@ -2,7 +2,7 @@
 """Marks servers that others wrote, for `grading.py --submission`.
 
 A submission is copied, built, and run in a sandbox (sandbox.py). So it cannot read the expected
-output or other submissions, cannot change them, and leaves nothing behind. Python 2.7 and 3.
+output, other submissions or the teacher's files, and leaves nothing behind. Python 2.7 and 3.
 """
 from __future__ import print_function
 
@@ -17,8 +17,8 @@ import sys
 import tempfile
 import threading
 
-from chatroom_lab import (capacity, generated, guarantees, handed_in, homes, labs, replay_command, runner, sandbox,
-                          saved_runs, scratch_folders, shared_machine, weights)
+from chatroom_lab import (capacity, generated, guarantees, handed_in, homes, labs, landlock, replay_command, runner,
+                          sandbox, saved_runs, scratch_folders, shared_machine, visibility, weights)
 from chatroom_lab.address_book import PROBE
 from chatroom_lab.expected_logs import ExpectedLogs
 from chatroom_lab.grader_addresses import SPAWNING
@@ -73,7 +73,7 @@ class Submission(object):
         self.scratch = ""       # a hidden folder that is removed after marking
         self.home = None
         self.stopping = threading.Event()
-        self.hidden = []
+        self.view = None        # type: visibility.View | None
         self.program = own_program() if path == HERE else None      # it may be in a hidden folder, such as /tmp
         self.readable = [self.program] if self.program else []
         self.broken = None      # why it cannot be run
@@ -91,7 +91,7 @@ class Submission(object):
         self.scratch = scratch
         self.stopping = stopping or self.stopping
         try:
-            self.home = homes.create(scratch, self.hidden, self.options.namespaces)
+            self.home = homes.create(scratch, self.view, self.options.namespaces)
             if self.path == HERE:
                 return      # grading.py has already built it
             self.copy()
@@ -137,6 +137,9 @@ class Submission(object):
         verdict = "did not end within %d s" % BUILD_SECONDS if status is None else "failed with status %d" % status
         last_lines = [shown(line) for line in said.split(b"\n") if line][-BUILD_LINES:]
         self.broken = self.dangling_link("build") or ["./build " + verdict] + last_lines
+        if self.view.withheld:      # it may have needed a mirror
+            self.broken.append(u"it ran without %s, which may hold credentials: see --share"
+                               % u", ".join(map(label, self.view.withheld)))
 
     def execute(self, program, seconds, *more):     # type: (str, float, *str) -> tuple[int | None, bytes]
         """Runs a program that may change the copy and the home directory. Returns its status, or None after so
@@ -152,7 +155,7 @@ class Submission(object):
         with open(os.path.join(self.kept, program + ".txt"), "w+b") as out, open(os.devnull) as null:
             with SPAWNING:
                 running = subprocess.Popen(command, cwd=self.work, stdin=null, stdout=out, stderr=out, close_fds=True,
-                                           env=dict(os.environ, **self.home.variables()))
+                                           env=self.view.without_secrets(dict(os.environ, **self.home.variables())))
             while running.poll() is None:
                 if self.stopping.wait(0.02) or now() >= until:
                     running.send_signal(signal.SIGALRM)
@@ -184,11 +187,9 @@ class Submission(object):
             line.extend(["--" + name, str(limits[name])])
         if not self.options.namespaces:
             line.append("--no-namespaces")
-        for folder in self.hidden:
-            line.extend(["--hide", folder])
         for path in self.readable:
             line.extend(["--read", path])
-        return line + self.home.sandbox_options() + ["--"] + command
+        return line + self.view.sandbox_options() + self.home.sandbox_options() + ["--"] + command
 
 
 class SubmissionCase(Case):
@@ -239,6 +240,7 @@ class SubmissionCase(Case):
     def key(self, no_shrink=None):
         settings = [getattr(self.options, name) for name in DECISIVE]
         settings.append(self.options.no_shrink if no_shrink is None else no_shrink)
+        settings += self.options.share + self.options.share_env
         settings += sorted(item for item in os.environ.items() if item[0].startswith("CHATROOM_"))
         configuration = Case.configuration(self)
         settings += [self.submission.fingerprint, configuration and saved_runs.fingerprint(configuration, [])]
@@ -315,7 +317,7 @@ class SubmissionCase(Case):
             if keeps_files:     # so may the folder that target/state links to
                 private = "/tmp" if self.options.namespaces else self.submission.scratch
                 environment["CHATROOM_STATE"] = os.path.join(private, ".chatroom-state")
-        return environment
+        return self.submission.view.without_secrets(environment)
 
     def attempt(self, addresses, stopping):
         try:
@@ -519,10 +521,10 @@ def mark(cases, kept, options):
     if options.seeds and len(paths) > 1:    # a replay names one submission, and must hide the others too
         options.hide.append(replay_command.as_one(around(paths), os.path.join(options.dir, "submissions.txt")))
     scratch = os.path.realpath(tempfile.mkdtemp(prefix="grading-"))
-    hidden += [kept, scratch]
     try:
+        view = visibility.View(hidden + [kept, scratch], options)
         for submission in submissions:
-            submission.hidden = hidden
+            submission.view = view
         builds = options.jobs or min(BUILDS, capacity.cores())
         run_all([each for each in submissions if each in unfinished], builds if options.namespaces else 1,
                 lambda submission, stopping: submission.prepare(scratch, stopping))
@@ -564,8 +566,9 @@ def check_namespaces(options):    # type: (object) -> None
     error = probe.communicate()[1].decode("utf-8", "replace").strip()
     options.namespaces = probe.returncode == 0
     if not options.namespaces:
-        print_text(u"grading.py: %s\n  Submissions can therefore read the expected output, and their cases run one at a time"
-                   u" unless they use LAB_ADDRESSES." % error, 2)
+        readable = u"those in /tmp" if landlock.is_available() else u"all of them"
+        print_text(u"grading.py: %s\n  Submissions can therefore change your files and read %s, and their cases run"
+                   u" one at a time unless they use LAB_ADDRESSES." % (error, readable), 2)
 
 
 def plan(submissions, cases, options):

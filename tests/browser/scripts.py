@@ -45,6 +45,8 @@ def setUpModule():
     cache = tempfile.TemporaryDirectory()
     unittest.addModuleCleanup(cache.cleanup)
     os.environ["XDG_CACHE_HOME"] = cache.name
+    # Submissions use this interpreter, and the sandbox shows only those on the PATH.
+    os.environ["PATH"] = os.path.dirname(sys.executable) + os.pathsep + os.environ["PATH"]
 
 
 def new_folder():

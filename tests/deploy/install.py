@@ -83,7 +83,7 @@ class Installation(unittest.TestCase):
         (self.work / "bob/process").chmod(0o755)
         said = self.run_alone("chatroom", "grade", "--submission", "ann", "--submission", "bob", "--reference",
                               "--case", "message", "--marks", "marks.csv", status=1)
-        self.assertNotIn("read the expected output", said)
+        self.assertNotIn("Submissions can therefore", said)
         marks = [line.split(",")[:2] for line in (self.work / "marks.csv").read_text().splitlines()[1:]]
         self.assertEqual(marks, [["ann", "1"], ["bob", "0"]])
         self.assertEqual((self.work / "test_output/reference/message.output").read_text(), printed)

@@ -56,12 +56,16 @@ class Bench(unittest.TestCase):
     """A test case with a private folder and loopback address."""
 
     withholds_verdicts = False      # most tests need a wrong server to fail on a busy machine too
+    shares_folder = True            # most submissions run a server that is kept beside the tools
+    parent = None                   # of the folder, if not the usual one for temporary files
 
     def setUp(self):
-        self.folder = tempfile.mkdtemp()
+        self.folder = tempfile.mkdtemp(dir=self.parent)
         self.addCleanup(shutil.rmtree, self.folder)
         copy_tools(self.folder)
         self.change("lab/master_options.py", 'default="3"', 'default="30"')     # the start limit, for a busy machine
+        if self.shares_folder:
+            self.change("lab/visibility.py", 'LAB_FILES = (', 'LAB_FILES = ("", ')
         if not self.withholds_verdicts:
             self.change("lab/runner.py", "case.withhold_verdict(", "str(")
             self.change("lab/runner.py", "LINGER = 20", "LINGER = 0")

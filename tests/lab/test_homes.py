@@ -6,22 +6,23 @@ import sys
 import unittest
 
 from bench import Bench, LAB, possible
+from chatroom_lab import landlock, mounts
 from test_submissions import boxed, needs_sandbox
 
 BUILD = """#!/bin/sh -e
 cd
-test ! -e .m2/installed
-echo %s > .m2/installed
+test ! -e .m2/repository/installed
+echo %s > .m2/repository/installed
 echo changed >> .npmrc
-rm .m2/outdated
+rm .m2/repository/outdated
 mkdir -p .local/bin go/module "$XDG_CACHE_HOME/tool"
 touch go/module/file state-of-a-self-test
 chmod 555 go/module
 cp .toolchain/run .local/bin/installed-tool
 """
 PROCESS = """#!/bin/sh -ex
-test "$(cat ~/.m2/installed ~/.m2/settings.xml ~/.npmrc | xargs)" = "%s mirror registry changed"
-test ! -e ~/.m2/outdated -a ! -e ~/state-of-a-self-test -a -e ~/go/module/file -a -d ~/.cache/tool
+test "$(cat ~/.m2/repository/installed ~/.m2/settings.xml ~/.npmrc | xargs)" = "%s mirror registry changed"
+test ! -e ~/.m2/repository/outdated -a ! -e ~/state-of-a-self-test -a -e ~/go/module/file -a -d ~/.cache/tool
 installed-tool
 ~/.toolchain/run
 mkdir state ~/state ~/.cache/state
@@ -36,24 +37,29 @@ def listing(folder):
 
 
 class Homes(Bench):
+    shares_folder = False
+    parent = "/var/tmp"     # /tmp has rules of its own
+
     def setUp(self):
         Bench.setUp(self)
         self.home = self.path("home")
-        for folder in ("home/.m2", "home/.cache", "home/.toolchain", "home/a, b:c/drive", "home/tmp", "cases", "tmp"):
+        for folder in ("home/.m2/repository", "home/.cache", "home/.toolchain", "home/a, b:c/drive", "home/tmp",
+                       "cases", "tmp"):
             os.makedirs(self.path(folder))
         self.write("home/.m2/settings.xml", "mirror\n")
-        self.write("home/.m2/outdated", "old\n")
+        self.write("home/.m2/repository/outdated", "old\n")
         self.write("home/.npmrc", "registry\n")
         self.write("home/.toolchain/run", "#!/bin/sh\n", 0o755)
         self.write("cases/one.input", "0 start 1 17431\n0 alive\n")
         self.write("cases/one.output", "alive 0\n")
 
-    def check_marking(self, check="", prefix=(), options=(), temporary="tmp"):
+    def check_marking(self, check="", prefix=(), options=(), temporary="tmp", checks_build=False):
         """Marks two submissions twice each. Their servers start only if they find the right files."""
         command = list(prefix) + [sys.executable, "grading.py", "cases", "--repeat=2", "--connect-after=0.1"]
+        command.append("--share=home/.toolchain")
         for name in ("ann", "bob"):
             os.makedirs(self.path("class", name))
-            self.write("class/%s/build" % name, BUILD % name)
+            self.write("class/%s/build" % name, BUILD % name + "set -x\n" + (check if checks_build else ""))
             self.write("class/%s/process" % name, PROCESS % (name, check, sys.executable))
             self.write("class/%s/stopall" % name, "rm -f ~/state-of-a-self-test\n")
             with open(os.path.join(LAB, "student.py")) as source:
@@ -73,6 +79,14 @@ class Homes(Bench):
         self.check_marking('test "$(getent passwd $(id -u) | cut -d: -f6)" = "$HOME"')
 
     @needs_sandbox
+    @unittest.skipIf(sys.version_info[0] < 3, "venv needs Python 3")
+    def test_the_grader_may_run_in_a_virtual_environment(self):
+        subprocess.check_call([sys.executable, "-m", "venv", "--without-pip", self.path("environment")])
+        python = self.path("environment", "bin", "python")
+        self.check_marking("%s -c 'import sys; assert sys.prefix != sys.base_prefix'" % python,
+                           ["sh", "-c", 'shift; exec "$0" "$@"', python], ["--share", sys.prefix])
+
+    @needs_sandbox
     def test_the_temporary_folder_may_be_in_the_home(self):
         self.check_marking(temporary="home/tmp")
 
@@ -80,13 +94,51 @@ class Homes(Bench):
     def test_mounts_stay_visible_and_hidden_files_stay_hidden(self):
         self.write("home/answers", "the-secret\n")
         self.write("hidden", "home/answers\n")
-        mounts = """for each in home/a*/drive home/.cache class/ann/volume; do
+        script = """for each in home/a*/drive home/.cache class/ann/volume; do
                         mkdir -p "$each"; mount -t tmpfs none "$each"; touch "$each/mounted"
                     done
                     mount --bind home/.npmrc home/.npmrc
                     exec "$@" """
         self.check_marking('rm ~/a*/drive/mounted; test -z "$(grep -rs the-secre[t] ~ /tmp/.layers)"',
-                           ["unshare", "-rm", "sh", "-ec", mounts, "-"], ["--hide=hidden"])
+                           ["unshare", "-rm", "sh", "-ec", script, "-"], ["--hide=hidden", "--share=home"])
+
+    def check_view(self):
+        elsewhere = self.path("elsewhere")
+        private = ["marks.csv", "home/.ssh/id", "home/.cargo/credentials.toml", "home/.gradle/gradle.properties",
+                   "home/.cache/tool/token", "home/go/src/solution.go", "home/.local/share/keyrings/login",
+                   "home/course/marks.csv", "home/.pyenv/answers", elsewhere + "/marks.csv",
+                   elsewhere + "/cargo/credentials", elsewhere + "/jdk/notes"]
+        visible = ["home/.cargo/registry/crate", "home/go/pkg/mod/module", "home/course/bin/python3",
+                   "home/course/lib/module", elsewhere + "/cargo/registry/crate", elsewhere + "/jdk/bin/java",
+                   elsewhere + "/jdk/conf/security", elsewhere + "/given/library", elsewhere + "/rustup/toolchain"]
+        files = dict.fromkeys(private, "the-secret")
+        files.update(dict.fromkeys(visible, "public"))
+        files["home/.cargo/config.toml"] = '[registry]\ntoken = "the-secret"'
+        files["home/.config/pip/pip.conf"] = "index-url = https://ann:the-secret@mirror.test"
+        for name, text in files.items():
+            mounts.make_mount_point(self.path(name), True)
+            self.write(name, text)
+        os.symlink(elsewhere + "/rustup", self.path("home/.rustup"))
+        os.symlink(elsewhere + "/marks.csv", self.path("home/.m2/repository/link"))
+        self.write("hidden", "home/.pyenv/answers\n")
+        needed = " ".join(map(self.path, visible + ["home/.rustup/toolchain"]))
+        check = ('cat %s > /dev/null; test "$SHARED_KEY" = public; test -z "$(env | grep the-secre[t]; '
+                 'grep -Rls the-secre[t] %s ~ /tmp/.layers)"' % (needed, self.folder))
+        programs = [self.home + "/.local/bin", self.home + "/course/bin", elsewhere + "/jdk/bin"]
+        variables = ["env", "CARGO_HOME=%s/cargo" % elsewhere, "SITE_TOKEN=the-secret", "SHARED_KEY=public",
+                     "MIRROR=https://ann:the-secret@mirror.test", "PYTHONPATH=" + self.home,
+                     "PATH=" + os.pathsep.join([os.environ["PATH"]] + programs)]
+        options = ["--hide=hidden", "--share", elsewhere + "/given", "--share-env=SHARED_KEY"]
+        self.check_marking(check, variables, options, checks_build=True)
+
+    @needs_sandbox
+    def test_only_toolchains_caches_and_shared_files_are_visible(self):
+        self.check_view()
+
+    @unittest.skipUnless(landlock.is_available(), "this machine allows no Landlock")
+    def test_the_same_files_are_readable_without_namespaces(self):
+        self.change("lab/sandbox.py", "        unshare(NEW_USER", "        system('missing', NEW_USER")
+        self.check_view()
 
     def test_without_namespaces(self):
         self.change("lab/sandbox.py", "        unshare(NEW_USER", "        system('missing', NEW_USER")
@@ -109,7 +161,7 @@ class Homes(Bench):
 
         show = "cd '%s'; %s" % (self.home, LIST)
         original = subprocess.check_output(["sh", "-c", changes() + changes() + show])
-        options = ["--home", self.home]
+        options = ["--home", self.home, "--show", self.home]
         for layer in (self.path("first"), self.path("second")):
             os.mkdir(layer)
             changed = boxed(*options + ["--save-layer", layer, "--", "sh", "-c", changes() + show])

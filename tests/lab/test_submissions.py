@@ -88,16 +88,6 @@ class Sandbox(Bench):
         self.assertFalse(os.path.exists(self.path("copied", "new")))
         self.assertFalse(os.path.exists(os.path.join(ROOT, "new")))
 
-    @needs_sandbox
-    @unittest.skipIf(sys.version_info[0] < 3, "venv needs Python 3")
-    def test_a_virtual_environment_in_tmp_is_visible(self):
-        environment = self.path("environment")
-        subprocess.check_call([sys.executable, "-m", "venv", "--without-pip", environment])
-        python = os.path.join(environment, "bin", "python")
-        said = subprocess.check_output([python, os.path.join(ROOT, "lab", "sandbox.py"), "--", python, "-c",
-                                        "import sys; print(sys.prefix)"])
-        self.assertEqual(said.decode("utf-8").strip(), environment)
-
     def test_a_detached_process_ends_with_the_command(self):
         for more in ([], ["--no-namespaces"]) if USABLE else (["--no-namespaces"],):
             mark = "600.%d" % os.getpid()
@@ -120,7 +110,7 @@ class Sandbox(Bench):
         hog = "x = b'x' * (200 << 20); import time; time.sleep(60)"
         crowd = "for i in 1 2 3 4 5 6 7 8 9 10 11 12; do sleep 60 & done; wait"
         for more in ([], ["--no-namespaces"]) if USABLE else (["--no-namespaces"],):
-            status, said = boxed(*more + ["--memory", "100", "--", sys.executable, "-c", hog])
+            status, said = boxed(*more + ["--read", sys.prefix, "--memory", "100", "--", sys.executable, "-c", hog])
             self.assertEqual((status, said), (sandbox.EXCEEDED,
                                               b"sandbox.py: killed: the command used more than 100 MiB of memory\n"))
         if os.getuid() == 0:    # the kernel refuses other users the tenth process
