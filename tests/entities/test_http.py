@@ -118,7 +118,7 @@ class Gateway(Case):
     @classmethod
     def setUpClass(cls):
         # However long a test takes, the gateway must not give up on its slow reader.
-        options = ["--static", "web", "--http-host", "own.test", "--http-timeout", "10m"]
+        options = ["--static", "web", "--http-host", "own.test", "--http-insecure", "--http-timeout", "10m"]
         cls.app = App(cls, SOURCE, *options, http=True, start=False)
         web = cls.app.folder / "web"
         (web / "a/b").mkdir(parents=True)
@@ -260,6 +260,7 @@ class Gateway(Case):
         for options, text in [
             (["--http", f"{self.app.host}:{HTTP_PORT}"], "cannot listen on --http"),
             (["--http", f"{self.app.host}:1080", "--static", "missing"], "--static missing"),
+            (["--http", f"{self.app.host}:1080", "--http-host", "shop.test"], "expected a hook"),
         ]:
             ended = self.app.chatroom("run", "app.py", "--grid", self.app.grid, "--id", "0", *options)
             self.assertEqual(ended.returncode, 1)
@@ -312,8 +313,10 @@ class Faults(Case):
             self.assertEqual(called.stdout, f"{turn + 1}\n", called.stderr)
 
     def test_time_limits(self):
-        options = ["--http-timeout", "1s", "--http-max-connections", "8", "--static", "."]
-        self.app = App(self, SOURCE, *options, http=True)
+        options = ["--http-timeout", "1s", "--http-max-connections", "8", "--static", "web"]
+        self.app = App(self, SOURCE, *options, http=True, start=False)
+        (self.app.folder / "web").mkdir()
+        self.app.start()
         head = b"POST /Counter/k/add HTTP/1.1\r\nHost: localhost\r\n"
         slow_head, slow_body = self.raw(head), self.raw(head + b"Content-Length: 2\r\n\r\n{")
         once = {"Idempotency-Key": "1"}
@@ -324,7 +327,7 @@ class Faults(Case):
         until(lambda: self.app.post("/Counter/none/positive")[0] == 503, "a query that pauses has no effect")
 
         # These take all connections and never read, so the next request needs one of them to be closed.
-        (self.app.folder / "big.png").write_bytes(bytes(12 << 20))
+        (self.app.folder / "web/big.png").write_bytes(bytes(12 << 20))
         for _ in range(8):
             self.raw(b"GET /big.png HTTP/1.1\r\nHost: localhost\r\n\r\n")
         self.assertEqual(self.request("GET", "/missing").status, 404)
@@ -339,50 +342,25 @@ class Faults(Case):
         until(lambda: self.request("HEAD", "/readyz").status == 503, "it is not ready")
         self.assertEqual(self.raw(b"GET /healthz HTTP/1.0\r\n\r\n").recv(12), b"HTTP/1.0 200")
 
-    def test_data_files_beside_the_application_are_private(self):
-        for static, application in (".", "app.py"), ("site", "site/app.py"):
-            self.app = App(self, SOURCE, "--static", static, http=True, start=False)
-            root = self.app.folder / static
-            public = ["index.html", "manifest.json", "robots.txt", "public/a.json", "static/a/b.txt"]
-            private = ["credentials.json", "token.TXT", "data/users.json", "data/manifest.json"]
-            for name in public + private:
-                (root / name).parent.mkdir(parents=True, exist_ok=True)
-                (root / name).write_text(name)
-            (root / "public/link.json").symlink_to("../credentials.json")
-            self.app.file = self.app.file.replace(self.app.folder / application)
-            self.app.start()
-            self.app.wait_for("a directory of its own")
-            for name in public:
-                self.assertEqual(self.request("GET", f"/{name}").read().decode(), name)
-            for name in *private, "missing.json":
-                self.assert_error(self.request("GET", f"/{name}"), 404, "not-found", "public/")
-            self.assert_error(self.request("GET", "/public/link.json"), 404, "not-found")
-
-    def test_data_files_that_the_page_asks_for_are_public(self):
-        self.app = App(self, SOURCE, "--static", ".", http=True)
-        code = {
-            "index.html": """<script src="js/app.js?v=2"></script> <a href='help/'>Help</a> <script src="loop.js">
-                Keys come from "keys.json". <code>open("keys.json")</code> <a href="//other.test/../../keys.json">""",
-            "js/app.js": """import { draw } from "./draw.js"; fetch( 'data/first%20day.json' ); fetch("today.json")""",
-            "js/draw.js": """import "./app.js"; d3.json("/map.json#top")""",
-            "help/index.html": """<a href="../terms.txt">Terms</a><script src=/small.js></script>""",
-            "small.js": """fetch(`a.json?t=${now}`);axios.get("b.json");x.open("GET","c.json");new URL("d.json",base)
-                // The keys come from `./keys.json`.""",
-            "deploy.js": """import token from "./token.json";""",
-        }
-        public = ["data/first day.json", "map.json", "terms.txt", *(f"help/{name}.json" for name in "abcd")]
-        private = ["keys.json", "token.json", "data/map.json"]
-        for name in *code, *public, *private:
-            (self.app.folder / name).parent.mkdir(exist_ok=True)
-            (self.app.folder / name).write_text(code.get(name, name))
-        (self.app.folder / "loop.js").symlink_to("keys.json")
-        (self.app.folder / "today.json").symlink_to("data/first day.json")
-        for name in public:
-            self.assertEqual(self.request("GET", "/" + name.replace(" ", "%20")).read().decode(), name)
-        self.assertEqual(self.request("GET", "/today.json").read(), b"data/first day.json")
-        self.assertEqual(self.request("GET", "/deploy.js").read().decode(), code["deploy.js"])
-        for name in *private, "loop.js":
-            self.assert_error(self.request("GET", f"/{name}"), 404, "not-found")
+    def test_a_directory_with_the_application_or_its_data_is_never_served(self):
+        self.app = App(self, SOURCE, "--static", "current", http=True, start=False)
+        folder = self.app.folder
+        for name in "web/page.pdf", "site/page.pdf", "page.pdf":
+            (folder / name).parent.mkdir(exist_ok=True)
+            (folder / name).write_text(name)
+        (folder / "site/other.py").write_text(self.app.file.read_text())
+        (folder / "link.py").symlink_to("site/other.py")
+        (folder / "current").symlink_to("web")
+        self.app.start()
+        self.assertEqual(self.request("GET", "/page.pdf").read(), b"web/page.pdf")
+        (folder / "current").unlink()
+        (folder / "current").symlink_to(".")
+        self.assert_error(self.request("GET", "/page.pdf"), 404, "not-found")
+        for static, file in (".", "site/other.py"), ("..", "app.py"), ("current", "app.py"), ("site", "link.py"):
+            options = ["--grid", self.app.grid, "--id", "0", "--http", f"{self.app.host}:1080", "--static", static]
+            ended = self.app.chatroom("run", file, *options)
+            self.assertEqual(ended.returncode, 1)
+            self.assertIn(f"--static {static} contains the application", ended.stderr)
 
     def test_clients_that_never_read_are_disconnected_when_their_memory_is_needed(self):
         self.app = App(self, SOURCE, "--http-timeout", "10m", http=True)

@@ -333,7 +333,7 @@ class Sessions(Case):
 
 
 class Deploys(Case):
-    def test_a_new_hook_ends_open_streams_and_a_broken_or_lost_one_admits_nothing(self):
+    def test_a_new_hook_ends_open_streams_a_broken_one_admits_nothing_and_no_reload_removes_it(self):
         self.app = App(self, ENTITIES, http=True)
 
         def status(headers):
@@ -347,8 +347,11 @@ class Deploys(Case):
         self.assertEqual(status({"Cookie": "user=crash"}), 503)
         until(lambda: status(ANN) == 200, "another worker has started")
         self.app.write(ENTITIES)
-        self.app.wait_for("has no hook")
-        self.assertEqual([status(ANN), self.request("GET", "/readyz").status], [503, 503])
+        self.app.wait_for("the previous worker keeps running")
+        self.assertEqual([status(ANN), status({}), self.request("GET", "/readyz").status], [200, 403, 200])
+        self.assertEqual(status({"Cookie": "user=crash"}), 503)
+        until(lambda: status(ANN) == 200, "another worker has the previous code")
+        self.assertEqual(status({}), 403)
 
 
 SUBSCRIPTIONS = """

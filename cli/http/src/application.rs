@@ -94,12 +94,6 @@ impl Application {
     /// Tells what the current code declares.
     pub fn set_manifest(&self, manifest: Arc<Manifest>) {
         let mut state = self.state();
-        if state.needs_hook && !manifest.authorizes {
-            tracing::error!(
-                "the new code has no hook, so the HTTP gateway refuses all requests for entities: \
-                 restore the hook, or restart `chatroom run` to serve without one"
-            );
-        }
         state.needs_hook |= manifest.authorizes;
         state.manifest = Some(manifest);
     }

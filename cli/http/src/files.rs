@@ -1,16 +1,13 @@
 //! The files of `--static`.
 //!
-//! A directory of its own holds only what is meant for browsers. One that contains the application
-//! or the working directory, as with `--static .`, also holds credentials and what handlers write.
-//! There, *data files* are served only if their path says that they are public, or if the web page
-//! asks for them.
+//! The hook is not asked about files, so their directory must hold only what is meant for browsers.
+//! One that contains the application or the working directory, as with `--static .`, also holds
+//! credentials and what handlers write, and is refused.
 
-use crate::links;
 use crate::response::{self, Body, Failure, Response};
 use bytes::Bytes;
 use chatroom_client::entities::Code;
 use hyper::header::{CONTENT_SECURITY_POLICY, HeaderName};
-use std::collections::{HashSet, VecDeque};
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -21,15 +18,6 @@ use tokio::task::spawn_blocking;
 /// The maximum size of a file, and of all files that are being sent, in bytes.
 const MAX_FILE: u64 = 16 << 20;
 const BUDGET: usize = 128 << 20;
-
-/// The data files that browsers and crawlers ask for, and the folders in which all are public.
-const PUBLIC_FILES: [&str; 2] = ["manifest.json", "robots.txt"];
-const PUBLIC_FOLDERS: [&str; 2] = ["public", "static"];
-const PRIVATE_DATA: &str = "it contains the application or the working directory, so .json and \
-    .txt files are served only from its folders public/ and static/, or if index.html asks for \
-    them by name";
-/// How many pages and scripts are searched for the name of a data file.
-const MAX_SEARCHED: usize = 64;
 
 #[derive(Clone)]
 pub(crate) struct Directory {
@@ -63,11 +51,11 @@ impl Directory {
             budget: Arc::new(Semaphore::new(BUDGET)),
         };
         if directory.is_shared(&root.canonicalize()?) {
-            tracing::warn!(
-                "--static {}: {PRIVATE_DATA}; its pages, scripts, images and PDF files are all \
-                 public, so give the web page a directory of its own",
+            return Err(io::Error::other(format!(
+                "--static {} contains the application or the working directory, whose files would \
+                 be public: expected a directory with only the web page, such as --static static",
                 root.display()
-            );
+            )));
         }
         Ok(directory)
     }
@@ -80,38 +68,6 @@ impl Directory {
         let places = [Some(Path::new(".")), application, folder].into_iter();
         let mut resolved = places.filter_map(|place| place?.canonicalize().ok());
         resolved.any(|place| place.starts_with(root))
-    }
-
-    /// Returns whether an index.html above a data file asks for it, itself or through the scripts
-    /// and pages that it names. Other scripts may be tools that read credentials.
-    fn is_asked_for(&self, data: &Path) -> bool {
-        let indexes = data
-            .ancestors()
-            .skip(1)
-            .map(|folder| folder.join("index.html"));
-        let mut pending: VecDeque<_> = indexes.map(|page| (page.clone(), page)).collect();
-        let mut seen = HashSet::new();
-        for _ in 0..MAX_SEARCHED {
-            let Some((page, file)) = pending.pop_front() else {
-                break;
-            };
-            let Ok((_, content)) = self.read(&file.to_string_lossy()) else {
-                continue;
-            };
-            let text = String::from_utf8_lossy(&content.bytes);
-            // A script fetches relative to its page, and imports relative to itself.
-            let targets = links::addresses(&text)
-                .flat_map(|address| [&page, &file].map(|base| links::resolve(base, address)));
-            for target in targets.filter(|target| seen.insert(target.clone())) {
-                match target.extension().and_then(|extension| extension.to_str()) {
-                    _ if target == data => return true,
-                    Some("html") => pending.push_back((target.clone(), target)),
-                    Some("js" | "mjs") => pending.push_back((page.clone(), target)),
-                    _ => {}
-                }
-            }
-        }
-        false
     }
 
     pub(crate) async fn get(&self, segments: &[&str]) -> Result<Response, Failure> {
@@ -150,14 +106,13 @@ impl Directory {
         Ok((content_type, Content { bytes, _share }))
     }
 
-    /// Opens a regular file inside the root, if it has a known type and is neither hidden nor
-    /// private. The error does not tell whether the file exists.
+    /// Opens a regular file inside the root, if it has a known type and is not hidden. The error
+    /// does not tell whether the file exists.
     fn open(&self, name: &str) -> Result<(&'static str, File), Failure> {
-        let refusal = |hint| {
-            let message = format!("--static serves no file {name:?}{hint}");
+        let missing = || {
+            let message = format!("--static serves no file {name:?}; handlers expect POST");
             Failure::new(Code::NotFound, message)
         };
-        let missing = || refusal("; handlers expect POST".into());
         if name
             .split('/')
             .any(|part| part.is_empty() || part.starts_with('.'))
@@ -165,15 +120,9 @@ impl Directory {
             return Err(missing());
         }
         let root = self.root.canonicalize().map_err(|_| missing())?;
-        let is_private = |path: &Path| is_unpublished_data(path) && self.is_shared(&root);
-        let must_be_asked_for = is_private(Path::new(name));
-        if must_be_asked_for && !self.is_asked_for(Path::new(name)) {
-            return Err(refusal(format!(": {PRIVATE_DATA}")));
-        }
         let path = root.join(name).canonicalize().map_err(|_| missing())?;
-        // A symbolic link may lead out of the root, or to a private file.
-        let target = path.strip_prefix(&root).map_err(|_| missing())?;
-        if (!must_be_asked_for && is_private(target)) || !path.is_file() {
+        // A symbolic link may lead out of the root, and a deploy may have switched the root itself.
+        if !path.starts_with(&root) || !path.is_file() || self.is_shared(&root) {
             return Err(missing());
         }
         let content_type = content_type(&path).ok_or_else(missing)?;
@@ -181,16 +130,7 @@ impl Directory {
     }
 }
 
-/// Returns whether a path below the root is a data file's, and does not say that it is public.
-fn is_unpublished_data(path: &Path) -> bool {
-    let extension = path.extension().unwrap_or_default().to_ascii_lowercase();
-    (extension == "json" || extension == "txt")
-        && !PUBLIC_FILES.iter().any(|name| path == Path::new(name))
-        && !PUBLIC_FOLDERS.iter().any(|folder| path.starts_with(folder))
-}
-
-/// Only these types are served, so `--static .` exposes no Python or Rust source, private key or log of
-/// entities.
+/// Only these types are served, so a stray source file, private key or log is not.
 fn content_type(path: &Path) -> Option<&'static str> {
     Some(match &*path.extension()?.to_str()?.to_ascii_lowercase() {
         "html" => "text/html; charset=utf-8",

@@ -12,7 +12,6 @@ use clap::{Args, Command, FromArgMatches};
 use futures_lite::future::{or, pending};
 use serde::de::IgnoredAny;
 use std::io;
-use std::path::Path;
 use std::rc::Rc;
 use std::sync::{Arc, LazyLock};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, DuplexStream};
@@ -34,8 +33,7 @@ static OPTIONS: LazyLock<Options> = LazyLock::new(|| {
         ROOT,
     ];
     let matches = Options::augment_args(Command::new("run")).get_matches_from(words);
-    let options = Options::from_arg_matches(&matches).expect("valid options");
-    options.with_application(&Path::new(ROOT).join("application"))
+    Options::from_arg_matches(&matches).expect("valid options")
 });
 
 static MANIFEST: LazyLock<Arc<Manifest>> = LazyLock::new(|| {
@@ -152,7 +150,7 @@ async fn serve(stream: DuplexStream) -> io::Result<()> {
 
 #[test]
 fn the_corpus_passes_and_reaches_calls_events_and_files() {
-    let corpus = Path::new(ROOT).join("../../corpus/http_requests");
+    let corpus = std::path::Path::new(ROOT).join("../../corpus/http_requests");
     let read = |entry: io::Result<std::fs::DirEntry>| std::fs::read(entry?.path());
     let inputs = corpus.read_dir().unwrap().map(read);
     let output: String = inputs.map(|input| http_requests(&input.unwrap())).collect();

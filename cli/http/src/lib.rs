@@ -19,7 +19,6 @@ mod files;
 mod find;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
-mod links;
 mod merged;
 mod metrics;
 mod openapi;
@@ -75,7 +74,8 @@ impl Drop for Gateway {
 /// With `https`, the gateway serves HTTPS. `application` provides the manifest and the hook.
 ///
 /// # Errors
-/// The address is in use, or would expose plain HTTP to other hosts; or a file can't be used.
+/// The address is in use, or would expose plain HTTP to other hosts; the options would let
+/// requests bypass the hook; or a file can't be used.
 pub fn start(
     options: &Options,
     servers: Config,

@@ -24,16 +24,16 @@ pub struct Options {
     #[arg(long = "static", value_name = "DIR", requires = "http")]
     pub(crate) static_files: Option<PathBuf>,
     /// Accept plain HTTP requests for this host name, besides localhost and IP addresses. May be
-    /// repeated.
+    /// repeated. Needs an authorization hook in the application, or --http-insecure.
     #[arg(long, value_name = "NAME", requires = "http", value_parser = parse_host)]
     pub(crate) http_host: Vec<String>,
     /// Let web pages from this origin, such as `https://shop.example.org`, use entities. May be
     /// repeated.
     #[arg(long, value_name = "ORIGIN", requires = "http", value_parser = parse_origin)]
     pub(crate) http_origin: Vec<String>,
-    /// Allow plain HTTP on a non-loopback address, or HTTPS without client authentication. Unless
-    /// the application has an authorization hook, anyone who can reach the address can call every
-    /// public handler and read all events.
+    /// Allow plain HTTP on a non-loopback address, or --http-host or HTTPS without client
+    /// authentication. Unless the application has an authorization hook, anyone who can reach the
+    /// address can call every public handler and read all events.
     #[arg(long, requires = "http")]
     http_insecure: bool,
     /// How long to wait for a call's result, for a request's headers or body, and for a client that
@@ -62,7 +62,7 @@ impl Options {
         self.http
     }
 
-    /// Names the application's file, so that `--static` does not publish the data beside it.
+    /// Names the application's file, so that `--static` can refuse a directory that contains it.
     #[must_use]
     pub fn with_application(&self, path: &Path) -> Self {
         Self {
@@ -79,6 +79,21 @@ impl Options {
                  loopback address, a grid with TLS, --http-cert and a hook in the application, or \
                  --http-insecure"
             ))),
+            _ => Ok(()),
+        }
+    }
+
+    /// Makes a public name depend on the application's hook, unless the user has opted out. A proxy
+    /// brings strangers to such a name even on a loopback address.
+    pub(crate) fn check_public_names(&self, application: &Application) -> io::Result<()> {
+        match self.http_host.iter().find(|name| !is_local(name)) {
+            Some(name) if !self.http_insecure && !application.demand_hook() => {
+                Err(io::Error::other(format!(
+                    "--http-host {name} would let anybody who can reach that name call handlers: \
+                     expected a hook in the application, such as @chatroom.authorize, or \
+                     --http-insecure"
+                )))
+            }
             _ => Ok(()),
         }
     }
@@ -103,6 +118,12 @@ impl Options {
 
 fn is_exposed(address: &SocketAddr) -> bool {
     !address.ip().to_canonical().is_loopback()
+}
+
+/// Returns whether a host name is `localhost` or below it, which always means the client's machine.
+fn is_local(name: &str) -> bool {
+    let last = name.trim_end_matches('.').rsplit('.').next();
+    last.is_some_and(|label| label.eq_ignore_ascii_case("localhost"))
 }
 
 fn parse_address(text: &str) -> Result<SocketAddr, &'static str> {
@@ -154,5 +175,33 @@ fn other_hosts_need_tls_or_an_opt_in() {
         assert_eq!(is_open(false, false), is_allowed, "{line}");
         assert_eq!(is_open(true, false), options.http_insecure, "{line}");
         assert!(is_open(false, true) && is_open(true, true));
+    }
+}
+
+#[test]
+fn a_public_name_needs_a_hook_or_an_opt_in() {
+    use chatroom_manifest::Manifest;
+    use clap::{Args, Command, FromArgMatches};
+    for (names, needs_hook) in [
+        ("localhost", false),
+        ("shop.LOCALHOST.", false),
+        ("shop.test --http-insecure", false),
+        ("shop.test", true),
+        ("localhost.test", true),
+        ("localhost --http-host shop", true),
+    ] {
+        let line = format!("run --http 80 --http-host {names}");
+        let matches = Options::augment_args(Command::new("run")).get_matches_from(line.split(' '));
+        let options = Options::from_arg_matches(&matches).unwrap();
+        for authorizes in [false, true] {
+            let application = Application::new(|_, _| ());
+            let manifest = Manifest {
+                authorizes,
+                ..Manifest::default()
+            };
+            application.set_manifest(manifest.into());
+            let starts = options.check_public_names(&application).is_ok();
+            assert_eq!(starts, authorizes || !needs_hook, "{line}");
+        }
     }
 }

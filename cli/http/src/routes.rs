@@ -78,6 +78,9 @@ impl Site {
         } else {
             options.check_exposure(https.is_some())?;
         }
+        if !matches!(https, Some(Https::Mutual(_))) {
+            options.check_public_names(&application)?;
+        }
         let tls = match (https, upstream.tls()) {
             (Some(Https::Mutual(files)), Some(client)) => {
                 Some(Certificates::mutual(files, &client)?)

@@ -83,6 +83,7 @@ pub(crate) struct Pool {
     concurrency: usize,
     /// The options with which `chatroom entity` reaches the servers, for the log.
     repair_options: String,
+    has_gateway: bool,
     now: Duration,
     claims: Claims,
     reads: Reads,
@@ -116,6 +117,11 @@ impl Pool {
             mains: Mains::new(main_workers),
             ..Self::default()
         }
+    }
+
+    /// Refuses from now on any code that has lost the hook.
+    pub(crate) const fn guard_gateway(&mut self) {
+        self.has_gateway = true;
     }
 
     /// Returns what the code declares, once the first worker has started. It has exactly the types
@@ -281,7 +287,8 @@ impl Pool {
         Ok(())
     }
 
-    /// Returns what was expected, if the worker has sent no manifest or has the wrong types.
+    /// Returns what was expected, if the worker has sent no manifest, has the wrong types, or has
+    /// lost the hook.
     fn handle_hello(
         &mut self,
         io: &mut impl Io,
@@ -296,6 +303,12 @@ impl Pool {
         }
         if worker.role == Role::Copy && !self.mains.admit(worker, &manifest) {
             return Err("the types that were deployed, until the next reload".into());
+        }
+        let deployed = self.mains.manifest.as_ref();
+        let needs_hook = self.has_gateway && deployed.is_some_and(|own| own.authorizes);
+        if needs_hook && !manifest.authorizes && matches!(worker.role, Role::Successor | Role::Copy)
+        {
+            return Err("the hook that guards the HTTP gateway; only a restart removes it".into());
         }
         worker.heard = Some(self.now);
         if worker.role == Role::Successor {

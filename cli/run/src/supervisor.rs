@@ -173,6 +173,9 @@ pub fn run(
     );
     let hint = "`chatroom run --help` lists the options for HTTP";
     let gateway = gateway.map_err(|error| Failure::denied(error, hint))?;
+    if gateway.is_some() {
+        supervisor.schedulers.pool.guard_gateway();
+    }
     supervisor.announcement = Some(whereabouts(site, gateway.as_ref(), folder.as_ref()));
     if folder.is_some() {
         info!("for the live page, run `chatroom up --grid {grid} --role admin`");
