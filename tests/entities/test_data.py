@@ -136,7 +136,7 @@ class Data(unittest.TestCase):
         until(self.finds, "the index is built")
         self.assertEqual(list(self.client.find("Box", size=5)), ["large"])
 
-    def test_find_waits_for_upgrades_but_not_for_those_that_fail(self):
+    def test_find_has_no_answer_until_every_state_is_upgraded(self):
         self.start(INDEXED)
         self.change_grid("shards = 3")
         for size in range(1, 31):
@@ -145,12 +145,14 @@ class Data(unittest.TestCase):
         self.app.stop()
         self.app.write(INVERTED)
         self.app.start()
-        self.assertEqual(list(self.client.find("Box", share=0)), [])
-        self.assertEqual(sorted(map(int, self.client.find("Box", share=6))), list(range(1, 31, 3)))
         self.app.wait_for("can't be upgraded to version 2: 10, such as")
         self.assertEqual(len(self.app.chatroom("entity", "keys", "--stuck").stdout.splitlines()), 11)
+        found = self.app.chatroom("entity", "find", "--timeout", "2s", "Box", "share=6")
+        self.assertEqual((found.returncode, found.stdout), (1, ""))
+        self.assertIn("can't be upgraded to version 2", found.stderr)
         self.app.write(INVERTED.replace("% 3", "% 3 or 6"))
-        until(lambda: len(list(self.client.find("Box", share=1))) == 10, "the mended code has upgraded the rest")
+        self.assertEqual(sorted(map(int, self.client.find("Box", share=6))), list(range(1, 31, 3)))
+        self.assertEqual(len(list(self.client.find("Box", share=1))), 10)
 
     def test_an_idle_application_writes_nothing_and_still_notices_old_states(self) -> None:
         def stamps() -> dict[str, int]:

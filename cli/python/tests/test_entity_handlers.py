@@ -205,6 +205,22 @@ class Effects(unittest.TestCase):
         with self.assertRaisesRegex(ValueError, "a version up to 2, got 3"):
             harness.get(Purse, "new").get()
 
+    def test_find_has_no_answer_while_a_state_cannot_be_upgraded(self) -> None:
+        @chatroom.entity(index=["cents"], version=2, upgrade=lambda state, version: {"cents": 100 * state["euros"]})
+        class Purse:
+            cents: int = 0
+
+            def get(self, ctx) -> int:
+                return self.cents
+
+        harness = chatroom.Harness(Purse)
+        harness.set_state(Purse, "old", {"euros": 2}, version=1)
+        self.assertEqual(list(harness.find(Purse, cents=200)), ["old"])
+        harness.set_state(Purse, "odd", {"dollars": 2}, version=1)
+        with self.assertRaisesRegex(chatroom.UnavailableError, "can't be upgraded to version 2"):
+            list(harness.find(Purse, cents=200))
+        self.assertEqual(list(harness.find(Purse)), ["odd", "old"])
+
 
 class Examples(unittest.TestCase):
     def test_a_transfer_conserves_money_however_it_ends(self):

@@ -185,7 +185,7 @@ impl Upgrader {
         if let Some(example) = example {
             warn!(
                 "{name}: states that can't be upgraded to version {version}: {failed}, such as {example}. \
-                 `find` leaves them out, and `chatroom entity keys --stuck` lists them"
+                 `find` fails until they are, and `chatroom entity keys --stuck` lists them"
             );
         }
         result
@@ -229,7 +229,7 @@ impl Upgrader {
         let is_stuck = matches!(&*summary.status, "retrying" | "parked");
         let is_upgrading = summary.handler == UPGRADE;
         if self.is_new && is_upgrading && summary.status == "retrying" {
-            // This code may read the state, and `find` would leave it out until the backoff ends.
+            // This code may read the state, and `find` would fail until the backoff ends.
             return match self.client.retry(&self.name, key) {
                 Err(error) if error.code != Code::Rejected => Err(error),
                 Ok(()) | Err(_) => Ok(Outcome::Pending),

@@ -62,17 +62,14 @@ pub(crate) fn search(
         .fields()
         .filter_map(|field| Filter::new(&buckets, field, &find.conditions, usage).transpose());
     let page = filters.collect::<Result<_, _>>().and_then(|filters| {
-        let mut unreadable = BTreeSet::new();
         for bucket in &buckets {
-            unreadable.extend(bucket.check_versions(find, deployed)?);
+            bucket.check_versions(find, deployed)?;
         }
-        work.set(unreadable.len());
         let search = Search {
             buckets: &buckets,
             find,
             after,
             filters,
-            unreadable,
             work: &work,
         };
         Ok(search.run())
@@ -94,8 +91,8 @@ struct Bucket<'a> {
 }
 
 impl Bucket<'_> {
-    /// Returns the keys that a search must leave out, unless it must wait.
-    fn check_versions(&self, find: &Find<'_>, deployed: u64) -> Result<Vec<&str>, Failure> {
+    /// Fails if a search must wait for states of another version.
+    fn check_versions(&self, find: &Find<'_>, deployed: u64) -> Result<(), Failure> {
         // The version means the same in all states, and upgrades find their work by it.
         let fields = find.fields().filter(|field| *field != VERSION_FIELD);
         let searched: Vec<_> = fields.filter_map(|field| self.index(field)).collect();
@@ -262,8 +259,6 @@ struct Search<'a> {
     find: &'a Find<'a>,
     after: &'a [u8],
     filters: Vec<Filter<'a>>,
-    /// The keys whose upgrade has failed.
-    unreadable: BTreeSet<&'a str>,
     work: &'a Cell<usize>,
 }
 
@@ -387,9 +382,6 @@ impl Search<'_> {
     /// Returns the row of a candidate, if it meets all conditions.
     fn examine(&self, driver: &Driver<'_>, candidate: Candidate<'_>) -> Option<Row> {
         self.spend(1);
-        if self.unreadable.contains(candidate.key) {
-            return None;
-        }
         let state = core::cell::LazyCell::new(|| {
             let state = candidate.entities.state(candidate.key);
             self.spend(work_for(state) - 1);

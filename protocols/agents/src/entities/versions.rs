@@ -1,8 +1,8 @@
 //! Keeps `find` from judging a state by the fields of another version.
 //!
 //! An index has what is stored, and code sees what its `upgrade` makes of that. So a search waits
-//! until no state is older than the code, which the index of the version tells. It does not wait for
-//! a state whose [upgrade](super::upgrades) fails. The code can't read that one, so it matches nothing.
+//! until no state is older than the code, which the index of the version tells. That includes a
+//! state whose [upgrade](super::upgrades) fails, since nothing tells whether it would match.
 
 use super::collation::sort_key;
 use super::indexes::{Definition, read_entry};
@@ -10,13 +10,12 @@ use super::search::still_building;
 use super::{Entities, json};
 use alloc::format;
 use alloc::string::ToString;
-use alloc::vec::Vec;
 use chatroom_entity_protocol::descriptions::VERSION_FIELD;
 use chatroom_entity_protocol::read::Direction;
 use chatroom_entity_protocol::{Code, Failure};
 
 impl Entities {
-    /// Fails unless the `searched` indexes are right about all states but those of the returned keys.
+    /// Fails unless the `searched` indexes are right about all states.
     /// `versions` is the index of the version. The asking server has code of the version `deployed`,
     /// of which this bucket may not know yet.
     pub(super) fn check_versions(
@@ -24,9 +23,9 @@ impl Entities {
         searched: &[&Definition],
         versions: Option<&Definition>,
         deployed: u64,
-    ) -> Result<Vec<&str>, Failure> {
+    ) -> Result<(), Failure> {
         if searched.is_empty() || self.count_keys() == 0 {
-            return Ok(Vec::new());
+            return Ok(());
         }
         let declared = searched.iter().map(|index| index.version());
         let version = declared.fold(deployed, u64::max);
@@ -39,7 +38,7 @@ impl Entities {
                 self.check_older(versions, version)
             }
             None if version > 1 => Err(still_building(VERSION_FIELD)),
-            None => Ok(Vec::new()),
+            None => Ok(()),
         }
     }
 
@@ -48,23 +47,32 @@ impl Entities {
     pub(crate) fn awaits_upgrade(&self, version: u64) -> bool {
         self.definitions()
             .find(|index| index.field == VERSION_FIELD && index.is_built())
-            .is_some_and(|versions| self.check_older(&versions, version).is_err())
+            .is_some_and(|versions| {
+                self.older_keys(&versions, version)
+                    .any(|key| !self.has_failed_upgrade(key))
+            })
     }
 
-    /// Returns the keys of the states below `version`, if the upgrade of each has failed.
-    fn check_older(&self, versions: &Definition, version: u64) -> Result<Vec<&str>, Failure> {
+    /// Returns the keys of the states below `version`.
+    fn older_keys(&self, versions: &Definition, version: u64) -> impl Iterator<Item = &str> {
         let ranks = self.records.rank(&versions.prefix())..self.rank_of(versions, version);
-        let mut unreadable = Vec::new();
-        for entry in self.records.ranked(ranks, Direction::Ascending) {
-            let (_, key) = read_entry(entry);
-            if !self.has_failed_upgrade(key) {
-                // The gateway passes this on, so it names no key.
-                let reason = format!("states are still being upgraded to version {version}");
-                return Err(Failure::new(Code::Unavailable, reason));
-            }
-            unreadable.push(key);
-        }
-        Ok(unreadable)
+        let entries = self.records.ranked(ranks, Direction::Ascending);
+        entries.map(|entry| read_entry(entry).1)
+    }
+
+    fn check_older(&self, versions: &Definition, version: u64) -> Result<(), Failure> {
+        let Some(key) = self.older_keys(versions, version).next() else {
+            return Ok(());
+        };
+        // The gateway passes the reason on, so it names no key.
+        let reason = if self.has_failed_upgrade(key) {
+            format!(
+                "a state can't be upgraded to version {version}, so the answer could lack keys: expected code that reads the states which `chatroom entity keys --stuck` lists"
+            )
+        } else {
+            format!("states are still being upgraded to version {version}")
+        };
+        Err(Failure::new(Code::Unavailable, reason))
     }
 
     /// Fails if a later version has dropped a field, whose index then lists all states of that

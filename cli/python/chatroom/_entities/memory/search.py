@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from datetime import timezone
 from typing import Any
 
-from ..._errors import InvalidError
+from ..._errors import InvalidError, UnavailableError
 from ..codec import Codec
 from ..finding import EQUAL, Condition, Page, Query
 from ..wire import Mismatch
@@ -29,13 +29,21 @@ def search(states: Mapping[str, str], query: Query, limit: int, after: str) -> P
         holds = {"lt": value < bound, "le": value <= bound, "gt": value > bound, "ge": value >= bound}
         return fields[condition.field] is not None and holds[condition.comparison]
 
+    def indexed(state: str) -> dict[str, Any]:
+        try:
+            return {**kind.index_defaults, **kind.upgraded(json.loads(state))}
+        except Exception as error:
+            raise UnavailableError(
+                f"a state can't be upgraded to version {kind.version}, so the answer could lack keys"
+            ) from error
+
     # One of the equalities of a field is enough.
     groups: dict[tuple[str, str], list[Condition]] = {}
     for condition in query.conditions:
         groups.setdefault(condition[:2], []).append(condition)
     found = []
     for key, state in states.items():
-        fields = {**kind.index_defaults, **kind.upgraded(json.loads(state))}
+        fields = indexed(state) if groups or query.order else {}
         if all(any(meets(fields, condition) for condition in group) for group in groups.values()):
             found.append((rank(query.order, fields.get(query.order)), key, fields.get(query.order)))
     found.sort(reverse=query.is_descending)

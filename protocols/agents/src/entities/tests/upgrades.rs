@@ -59,7 +59,7 @@ prop_compose! {
 
 proptest! {
     #[test]
-    fn find_waits_for_each_upgrade_and_then_has_all_readable_states(invoices in vec(invoice(), 1..7)) {
+    fn find_has_all_states_or_fails(invoices in vec(invoice(), 1..7)) {
         let mut shards = [Bucket::default(), Bucket::default()];
         let find = |shards: &[Bucket], request: &str| {
             find_in(&[&shards[..1], &shards[1..]], request).map_err(|failure| failure.code)
@@ -97,7 +97,10 @@ proptest! {
                 unpaid.push(key.clone());
             }
         }
-        prop_assert_eq!(find(&shards, "|asc|2||settled|eq|false"), Ok(unpaid));
+        let has_failed = invoices.iter().any(|each| each.failed_upgrade.is_some());
+        let expected = if has_failed { Err(Code::Unavailable) } else { Ok(unpaid) };
+        prop_assert_eq!(find(&shards, "|asc|2||settled|eq|false"), expected);
+        prop_assert!(!shards.iter().any(|host| host.agent.awaits_upgrade(2)));
         let stuck = invoices.iter().filter_map(|each| each.stuck_call.or(each.failed_upgrade));
         let shown: usize = shards.iter().map(|host| host.agent.count_stuck()).sum();
         prop_assert_eq!(shown, stuck.count());
