@@ -90,7 +90,7 @@ class Case(unittest.TestCase):
         done = export("--timeout", f"{TIMEOUT}s", *words)
         self.assertEqual(done.returncode, 0, done.stderr)
         *lines, end = map(json.loads, done.stdout.splitlines())
-        self.assertEqual(end, {"kind": "end", "complete": True, "lines": len(lines), "date": ANY})
+        self.assertEqual(end, {"kind": "end", "complete": True, "lines": len(lines), "date": ANY, "format": 2})
         return lines
 
     def assert_fails(self, done, text):

@@ -11,6 +11,7 @@ from tests.support import ENVIRONMENT, ROOT, Servers, program
 from tests.support.entities import TIMEOUT, App, until
 
 SKIPPED, INCOMPLETE = 3, 4
+END = '{"kind":"end","complete":true}'
 CODE = """
 import pathlib
 import time
@@ -173,9 +174,37 @@ class WithoutWorkers(Case):
             self.assertIn("Skipped Purse large", output)
             self.assertIn("2 skipped", output)
             self.assertEqual(self.exported(), sorted(old))
-            self.assertIn("2 replaced", self.load(new, "--overwrite")[0])
+            self.assertIn("2 replaced", self.load([*new, END], "--overwrite")[0])
             self.assertEqual(self.exported(), sorted(new))
             old = new
+
+    def test_only_a_complete_input_deletes_anything(self) -> None:
+        self.serve("Purse")
+        rows = [state("a", "{}"), item("a", "x", 1), item("a", "y", 1), item("a", "x", 1, map_name="other"),
+                state("a b", "{}"), item("a b", "x", 1), state("c", "{}")]
+        self.load(rows)
+        counted = f'{{"kind":"end","complete":true,"lines":{len(rows)}}}'
+        ends = [[], [counted], [END.replace("true", "false")], ['{"kind":"end","complete":true,"lines":0}']]
+        for lost in range(len(rows) - 1):
+            cut = [*rows[:lost], *rows[lost + 1:-1], state("c", '{"new":1}')]
+            _, errors = self.load([*cut, *ends[lost % len(ends)]], "--overwrite", status=1)
+            self.assertIn("--overwrite would delete", errors)
+        self.assertEqual(self.exported(), sorted(rows))
+
+        edited = [state("a b", "{}"), item("a b", "x", 2), item("a b", "z", 2)]
+        self.assertIn("1 replaced", self.load(edited, "--overwrite")[0])
+        self.assertIn("1 replaced", self.load([*rows, counted], "--overwrite")[0])
+        self.assertEqual(self.exported(), sorted(rows))
+
+    def test_what_cannot_be_imported_is_dropped_only_on_request(self) -> None:
+        self.serve("Purse")
+        end = '{"kind":"end","complete":true,"format":2}'
+        for kind in "event", "call", "timer", "send", "task", "ask", "deferred", "dead_letter":
+            for key, ending in ("a", [END]), ("stateless", [end]), ("stateless", []):
+                lines = [state("a", "{}"), json.dumps({"kind": kind, "type": "Purse", "key": key}), *ending]
+                self.assertIn("--drop-pending", self.load(lines, status=1)[1])
+        self.assertEqual(self.exported(), [])
+        self.assertIn("1 added", self.load(lines, "--drop-pending")[0])
 
     def test_a_full_shard_stops_the_import_until_it_has_room(self):
         self.serve("Purse", settings='attrs = { quota = "10KiB" }')
@@ -192,10 +221,13 @@ class WithoutWorkers(Case):
         text = subprocess.run(command, env=ENVIRONMENT, capture_output=True, check=True).stdout.decode()
         lines = [json.loads(line) for line in text.split("\n")[:-2]]
         self.serve(*{line["type"] for line in lines})
-        output, _ = self.entity("import", "-", data=text.encode())
+        _, refusal = self.entity("import", "-", data=text.encode(), status=1)
+        self.assertEqual(self.exported(), [])
+        output, _ = self.entity("import", "--drop-pending", "-", data=text.encode())
         kinds = [line["kind"] for line in lines]
         for kind in set(kinds) - {"state", "item"}:
             self.assertIn(f"{kind} ({kinds.count(kind)} line", output)
+            self.assertIn(f"{kind} ({kinds.count(kind)} line", refusal)
         self.assertEqual(self.exported(), self.exported("--from", backup))
 
 

@@ -56,7 +56,7 @@ OUTPUT
     ask          route, message, then
     deferred     id, reply_to
     dead_letter  number, age_ms, origin, handler and arguments or route and message, error
-    end          complete, lines (not counting this one), date
+    end          complete, lines (not counting this one), date, format
 
     Fields that do not apply are omitted. Values and arguments are the stored JSON. Data that is not
     JSON appears as a string in a field such as `arguments_text`. Once a send has left the sender,

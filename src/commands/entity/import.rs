@@ -2,9 +2,10 @@
 //!
 //! The lines of an entity may be anywhere in the input, so the command first [sorts](sorter) them in
 //! temporary files. Each entity can then be [sent](sender) whole, and a mistake in any
-//! [line](lines) is found before anything has changed.
+//! [line](lines), or a [loss](losses) of data, is found before anything has changed.
 
 mod lines;
+mod losses;
 mod sender;
 mod sorter;
 
@@ -16,7 +17,7 @@ use chatroom_entity_protocol::limits::MAX_MAPS;
 use chatroom_host::failure::Failure;
 use chatroom_host::output::{print_error, print_line};
 use clap::Args;
-use lines::{Line, Row, read_line};
+use lines::{End, Line, Row, read_line};
 use sender::{Sender, Totals};
 use sorter::Sorter;
 use std::collections::{BTreeMap, BTreeSet};
@@ -50,8 +51,10 @@ INPUT
 
     An item may have a `version`, which is 1 by default. Values are stored as written, without
     white space. Keep the `marks` that an exported line has. For each entity that it mentions, the
-    input must contain all of that entity's lines. Events, timers, dead letters and pending work are
-    not imported.
+    input must contain all of that entity's lines.
+
+    Events, timers, pending work and dead letters can't be imported. If the input has any, nothing
+    is imported unless you pass --drop-pending.
 
 EXIT STATUS
     0  every entity in the input now has the given state and items
@@ -63,9 +66,14 @@ pub(super) struct Import {
     /// The file to read. If omitted or `-`, standard input is read.
     file: Option<PathBuf>,
     /// Replace the state and all maps of a key that already holds different data. The key's timers,
-    /// events and pending work are kept.
+    /// events and pending work are kept. This deletes a state or an item that the input lacks only
+    /// if an `end` line shows that the input is complete.
     #[arg(long)]
     overwrite: bool,
+    /// Import the states and items even if the input also has events, timers, pending work or dead
+    /// letters, and leave those out.
+    #[arg(long)]
+    drop_pending: bool,
     #[command(flatten)]
     client: ClientOptions,
 }
@@ -90,7 +98,18 @@ impl Import {
         input.read(&client, &mut self.open()?)?;
         let entities = input.check_entities()?;
         input.mistakes.check()?;
-        input.warn_if_incomplete();
+        if !self.drop_pending {
+            input.check_pending()?;
+        }
+        if let Some(doubt) = input.doubt() {
+            if self.overwrite {
+                input.check_deletions(&client, &self.client, &doubt)?;
+            }
+            print_error(
+                format!("note: {doubt}. If it is an export, it was filtered or cut short\n")
+                    .as_bytes(),
+            );
+        }
 
         let mut sender = Sender::new(&client, self.overwrite);
         let sent = input.send(&mut sender, entities);
@@ -104,10 +123,7 @@ impl Import {
             print_line(format_args!("Entities: {totals}."))?;
         }
         if !input.others.is_empty() {
-            let kinds = input.others.iter();
-            let kinds = kinds.map(|(kind, count)| format!("{kind} ({})", counted(*count, "line")));
-            let kinds = kinds.collect::<Vec<_>>().join(", ");
-            print_line(format_args!("Not imported: {kinds}."))?;
+            print_line(format_args!("Not imported: {}.", input.describe_others()))?;
         }
         if totals.skipped > 0 {
             let message = format!("skipped {} with other data", counted(totals.skipped, "key"));
@@ -139,8 +155,12 @@ struct Input {
     rows: Sorter,
     /// The number of lines of each kind that is not imported.
     others: BTreeMap<&'static str, u64>,
-    /// Whether the input says that it is complete, if it has a line of the kind `end`.
-    is_complete: Option<bool>,
+    /// The entity of each such line.
+    owners: Sorter,
+    /// The number of lines, apart from blank ones and those of the kind `end`.
+    lines: u64,
+    /// The sum of all lines of the kind `end`, since exports may have been concatenated.
+    end: Option<End>,
     mistakes: Mistakes,
 }
 
@@ -161,11 +181,14 @@ impl Input {
                         types.insert(entity_type.to_owned());
                     }
                     self.rows.push(row).map_err(unsortable)?;
+                    self.lines += 1;
                 }
-                Ok(Line::Other(kind)) => *self.others.entry(kind).or_default() += 1,
-                Ok(Line::End { is_complete }) => {
-                    *self.is_complete.get_or_insert(true) &= is_complete;
+                Ok(Line::Other { kind, entity }) => {
+                    *self.others.entry(kind).or_default() += 1;
+                    self.owners.push(entity).map_err(unsortable)?;
+                    self.lines += 1;
                 }
+                Ok(Line::End(end)) => self.add_end(end),
                 Err(reason) => self.mistakes.add(number, &reason),
             }
             progress.report(|| format!("read {number} lines"));
@@ -202,16 +225,6 @@ impl Input {
             progress.report(|| format!("checked {entities} entities"));
         }
         Ok(entities)
-    }
-
-    fn warn_if_incomplete(&self) {
-        match self.is_complete {
-            Some(true) => {}
-            Some(false) => print_error(b"warning: the export says that it is incomplete\n"),
-            None => print_error(
-                b"note: the input has no `end` line. If it is an export, it was filtered or cut short\n",
-            ),
-        }
     }
 
     fn send(&mut self, sender: &mut Sender<'_>, entities: u64) -> Result<(), Stop> {

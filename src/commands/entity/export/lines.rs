@@ -13,6 +13,9 @@ use time::OffsetDateTime;
 /// Workers store an item above version 1 as `[ITEM_MARK, version, value]`.
 pub(in crate::commands::entity) const ITEM_MARK: &str = "$item_version";
 
+/// The version of the format. An export of 0.1.6 names none.
+const FORMAT: u64 = 2;
+
 /// Passes the lines for an entry of an entity to `print`.
 pub(super) fn describe(
     entity_type: &str,
@@ -75,6 +78,7 @@ pub(super) fn end(is_complete: bool, lines: u64, date: Option<u64>) -> Object {
         .field("complete", is_complete)
         .field("lines", lines)
         .date(date)
+        .field("format", FORMAT)
 }
 
 impl Object {

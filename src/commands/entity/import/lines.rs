@@ -42,11 +42,22 @@ pub(super) enum Line {
     Blank,
     /// A state or an item, as an encoded [`Row`].
     Data(String),
-    /// A line of this kind, which is not imported.
-    Other(&'static str),
-    End {
-        is_complete: bool,
+    /// A line that can't be imported.
+    Other {
+        kind: &'static str,
+        /// Its type and key, as a [`Row`] begins.
+        entity: String,
     },
+    End(End),
+}
+
+/// The last line of an export.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct End {
+    pub(super) is_complete: bool,
+    /// How many other lines the export has. Input that was written by hand need not say.
+    pub(super) lines: Option<u64>,
+    pub(super) has_format: bool,
 }
 
 impl Line {
@@ -68,11 +79,16 @@ impl Line {
         let kind: String = object.take("kind", "a string")?;
         match &*kind {
             "state" | "item" => object.into_row(&kind, number).map(Self::Data),
-            "end" => Ok(Self::End {
+            "end" => Ok(Self::End(End {
                 is_complete: object.take("complete", "true or false")?,
-            }),
+                lines: object.take_optional("lines", "a whole number")?,
+                has_format: object.0.contains_key("format"),
+            })),
             _ => match OTHER_KINDS.into_iter().find(|other| *other == kind) {
-                Some(other) => Ok(Self::Other(other)),
+                Some(kind) => Ok(Self::Other {
+                    kind,
+                    entity: [object.take_name("type")?, object.take_name("key")?].join("\t"),
+                }),
                 None => Err(format!(
                     "`kind` is {:?}: expected \"state\", \"item\" or another kind of an export",
                     beginning(&kind)
@@ -189,11 +205,19 @@ impl<'a> Object<'a> {
     }
 
     /// A tool that selects fields writes `null` for one that is absent.
-    fn take_marks(&mut self) -> Result<Option<marks::Marks>, String> {
-        if !self.0.contains_key("marks") {
+    fn take_optional<T: DeserializeOwned>(
+        &mut self,
+        name: &str,
+        expected: &str,
+    ) -> Result<Option<T>, String> {
+        if !self.0.contains_key(name) {
             return Ok(None);
         }
-        let marks: Option<_> = self.take("marks", "an object")?;
+        self.take(name, expected)
+    }
+
+    fn take_marks(&mut self) -> Result<Option<marks::Marks>, String> {
+        let marks = self.take_optional("marks", "an object")?;
         if let Some((place, value, expected)) = marks.as_ref().and_then(marks::mistake) {
             let value = beginning(&value.to_string());
             return Err(format!(
