@@ -11,7 +11,7 @@ use chatroom_entity_protocol::limits::MAX_WINDOW;
 use chatroom_entity_protocol::read::Data;
 use chatroom_entity_protocol::reply::{OK, parse_types};
 use chatroom_entity_protocol::{
-    ACCEPTED, Assignment, FromWorker, Outcome, Reply, Report, Request, TaskId,
+    ACCEPTED, Assignment, FromWorker, Outcome, Receipt, Reply, Report, Request, TaskId,
 };
 use chatroom_manifest::{Manifest, next_date};
 use chatroom_tls::rustls::ClientConnection;
@@ -32,6 +32,8 @@ const DECLARE_TAG: &str = "declare";
 const DESCRIBE_TAG: &str = "describe";
 const NEXT_TAG: &str = "next";
 const OUTDATED_TAG: &str = "outdated";
+/// The number of the task follows.
+const RECEIPT_TAG: &str = "receipt-";
 /// A server's answer to the first of the [`GREETING_FRAMES`].
 const CODES: &str = "codes";
 /// A server expects a message every second, and a date comes only with the next ping.
@@ -59,6 +61,7 @@ pub(crate) struct Target {
 pub(crate) enum Received {
     Task(TaskId, Task),
     Data(TaskId, String),
+    Receipt(TaskId),
     /// The result for a request of background tasks.
     Reply(u64, String),
 }
@@ -190,6 +193,12 @@ impl Connection {
         self.send(&report.encode(task));
     }
 
+    /// Asks to be told when the report on a task has been logged.
+    pub(crate) fn ask_receipt(&mut self, task: TaskId) {
+        let tag = &format!("{RECEIPT_TAG}{}", task.0);
+        self.send(&Receipt { tag, task }.to_string());
+    }
+
     /// Passes a handler's read on.
     pub(crate) fn read(&mut self, task: TaskId, read: &str) {
         self.send(&FromWorker::Read { task, read }.to_string());
@@ -248,6 +257,9 @@ impl Connection {
         let Reply { tag, result } = Reply::parse(message);
         if let Ok(tag) = tag.parse() {
             return Ok(Some(Received::Reply(tag, result.to_owned())));
+        }
+        if let Some(task) = tag.strip_prefix(RECEIPT_TAG).and_then(TaskId::parse) {
+            return Ok(Some(Received::Receipt(task)));
         }
         match (tag, result) {
             (CODES | ACCEPTED, "") | (NEXT_TAG | DESCRIBE_TAG, _) => {}

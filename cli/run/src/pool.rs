@@ -2,7 +2,7 @@
 //!
 //! Normally the *main* workers run all tasks, and a task goes to the one that has the fewest. A main
 //! worker that is [replaced](mains) *drains*: it finishes its tasks and gets no more. A task's
-//! deadline begins when a worker has room for it, and its [`pace`] allows.
+//! deadline begins when a worker has room for it, and its [`pace`] and [`receipts`] allow.
 //!
 //! When a worker exits or stops answering, any of its tasks may be the cause. Other main workers
 //! take the fresh tasks, while these *suspects* run again in a *quarantine* worker. They start
@@ -27,6 +27,7 @@ mod claims;
 mod mains;
 mod pace;
 mod reads;
+mod receipts;
 mod worker;
 
 use crate::connection::ConnectionId;
@@ -71,6 +72,8 @@ pub(crate) trait Io: Workers {
     /// whether that is possible.
     fn save_code(&mut self, worker: WorkerId) -> bool;
     fn tell_server(&mut self, claim: Claim, report: Report<'_>);
+    /// Asks to be told when that report has been logged. The answer goes to [`Pool::handle_receipt`].
+    fn ask_receipt(&mut self, claim: Claim);
     /// Passes a handler's read on. The answer goes to [`Pool::handle_data`].
     fn ask_server(&mut self, claim: Claim, read: &str);
 }
@@ -177,6 +180,11 @@ impl Pool {
             return self.cancel(claim);
         }
         self.reads.handle_data(io, &mut self.workers, claim, result);
+    }
+
+    /// Handles a server's answer to [`Io::ask_receipt`].
+    pub(crate) fn handle_receipt(&mut self, claim: Claim) {
+        self.claims.receipts.receive(claim);
     }
 
     /// Hands a task back soon, unless it has begun.
@@ -558,16 +566,22 @@ impl Pool {
         for worker in self.workers.values_mut() {
             worker.pace.advance(self.now);
         }
-        let has_room = |worker: &Worker, flow| {
-            worker.role == Role::Main && worker.has_room(flow, self.concurrency)
+        let has_room = |worker: &Worker, claims: &Claims, flow| {
+            worker.role == Role::Main
+                && worker.has_room(flow, self.concurrency)
+                && claims.receipts.admit(flow)
         };
-        let admits = |worker: &Worker, flow| has_room(worker, flow) && worker.pace.admits(flow);
+        let admits = |worker: &Worker, claims: &Claims, flow| {
+            has_room(worker, claims, flow) && worker.pace.admits(flow)
+        };
         while let Some(worker) = self
             .workers
             .values_mut()
-            .filter(|worker| self.fresh.has(|flow| admits(worker, flow)))
+            .filter(|worker| self.fresh.has(|flow| admits(worker, &self.claims, flow)))
             .min_by_key(|worker| worker.load())
-            && let Some(task) = self.fresh.pop(&worker.pace, |flow| admits(worker, flow))
+            && let Some(task) = self
+                .fresh
+                .pop(&worker.pace, |flow| admits(worker, &self.claims, flow))
         {
             // The server may have sent it for the code before a deploy.
             let is_allowed = |manifest: &Arc<Manifest>| manifest.is_free_of_io(task.entity_type());
@@ -578,7 +592,7 @@ impl Pool {
             }
         }
         for worker in self.workers.values_mut() {
-            if self.fresh.has(|flow| has_room(worker, flow)) {
+            if self.fresh.has(|flow| has_room(worker, &self.claims, flow)) {
                 worker.hasten_ping();
             }
         }

@@ -211,6 +211,7 @@ impl Relay {
                 }
                 Received::Task(number, task) => self.pass_call(&mut to.pool, claim(number), task),
                 Received::Data(number, result) => to.pool.handle_data(self, claim(number), &result),
+                Received::Receipt(number) => to.pool.handle_receipt(claim(number)),
                 Received::Reply(tag, result) => {
                     to.background_tasks.handle_reply(self, tag, &result)
                 }
@@ -373,6 +374,12 @@ impl pool::Io for Relay {
             self.questions.answer(claim.number, report);
         } else if let Some(connection) = self.connections.get_mut(&claim.connection) {
             connection.report(claim.number, report);
+        }
+    }
+
+    fn ask_receipt(&mut self, claim: Claim) {
+        if let Some(connection) = self.connections.get_mut(&claim.connection) {
+            connection.ask_receipt(claim.number);
         }
     }
 

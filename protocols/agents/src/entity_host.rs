@@ -14,6 +14,9 @@
 //! 4. The log applies it, and replies to the request of step 1. [`connections`] sends that with the
 //!    request's *tag*, so replies leave in any order and a slow entity holds up no other.
 //!
+//! Two limits bound the reports that wait for the log. [`dispatch`] limits their number. Only a
+//! supervisor can stop a task that it already has, so it limits their size, by asking for *receipts*.
+//!
 //! A call of a handler that only reads takes a shorter way, through [`queries`].
 //!
 //! If a type does no I/O, a task may have [`batches`] of calls, and one for an idle entity runs [`early`].
@@ -71,7 +74,8 @@ use chatroom_entity_protocol::job::JOB_TYPE_PREFIX;
 use chatroom_entity_protocol::read::{Data, Read};
 use chatroom_entity_protocol::reply::{OK, encode_types};
 use chatroom_entity_protocol::{
-    Access, Cancel, Code, Failure, Inbound, RawRequest, Report, Request, Syntax, TaskId, Verb,
+    Access, Cancel, Code, Failure, Inbound, RawRequest, Receipt, Report, Request, Syntax, TaskId,
+    Verb,
 };
 use chatroom_machine::{Conn, Duration, Instant, Role};
 use connections::{Connections, send};
@@ -111,6 +115,8 @@ pub(crate) struct EntityHost {
     /// A request for a scrub, which the server answers before it reads the next message.
     scrub: Option<(Waiter, u64)>,
     sweeps_at: Option<Instant>,
+    /// An injected bug: a report gets its receipt before it is logged.
+    pub(crate) confirms_early: bool,
 }
 
 /// A request for an entity type that this server does not know. It may just not have heard of the
@@ -169,6 +175,15 @@ impl EntityHost {
             // This frees room, so the limit on open requests does not apply.
             let _ = self.connections.open(client);
             self.connections.answer(cx, &Waiter::new(client, tag), OK);
+            return None;
+        }
+        if let Some(Receipt { tag, task }) = Receipt::parse(message) {
+            let waiter = Waiter::new(client, tag);
+            // A report has at most one, so the limit on open requests need not apply.
+            let _ = self.connections.open(client);
+            if self.confirms_early || !self.dispatcher.await_logging(task, &waiter) {
+                self.connections.answer(cx, &waiter, OK);
+            }
             return None;
         }
         match Inbound::parse(message) {
@@ -485,7 +500,7 @@ impl EntityHost {
         let request = server.submit(cx, client, run.address, entry.command.as_bytes());
         self.recent.begin_logging(request, entry.runs);
         self.dispatcher
-            .begin_logging(request, run, group, entry.growth);
+            .begin_logging(request, (client, id), run, group, entry.growth);
     }
 
     /// Handles the reply to a request that the host has [submitted](Server::submit).
@@ -499,6 +514,9 @@ impl EntityHost {
         self.indexer.end_logging(request);
         self.dispatcher.early.end_logging(request);
         self.recent.end_logging(request, &reply);
+        if let Some(waiter) = self.dispatcher.take_receipt(request) {
+            self.connections.answer(cx, &waiter, OK);
+        }
         if !self.dispatcher.end_logging(server, request)
             && !self.agenda.end_logging(request, &reply)
         {

@@ -156,6 +156,12 @@ impl Agents {
         self.groups.write_queue.is_unbounded = true;
     }
 
+    /// Injects a bug: workers are not slowed down when their results wait for the log.
+    #[doc(hidden)]
+    pub const fn confirm_reports_early(&mut self) {
+        self.entities.confirms_early = true;
+    }
+
     fn shortage(&self) -> Shortage {
         let for_replicas = self.groups.missing_space(self.storage.room);
         let for_maintenance = for_replicas.max(self.scrubber.missing_space);

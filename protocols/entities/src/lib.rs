@@ -48,6 +48,7 @@ mod marks;
 mod operation;
 mod outcome;
 pub mod read;
+mod receipt;
 pub mod reply;
 mod report;
 mod request;
@@ -69,6 +70,7 @@ pub use operation::{
     After, CallId, ClientCall, Numbers, Operation, OperationKind, Position, Syntax,
 };
 pub use outcome::{Code, Failure, Outcome, UnknownCode};
+pub use receipt::Receipt;
 pub use reply::Reply;
 pub use report::{Report, ReportKind};
 pub use request::{ACCEPTED, Access, Filter, GREETING, Request, Verb};

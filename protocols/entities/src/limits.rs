@@ -12,6 +12,10 @@ pub const MAX_PAYLOAD: usize = 256 << 10;
 pub const MAX_CONTEXT: usize = 4 << 10;
 /// The size of a report after its task's number, and so of all effects of a call.
 pub const MAX_REPORT: usize = 1 << 20;
+/// The size of a report's effects from which a supervisor asks for a [receipt](crate::Receipt).
+pub const LARGE_REPORT: usize = 4 << 10;
+/// The size of one handler's reports without a receipt at which a supervisor stops starting its calls.
+pub const MAX_UNLOGGED: usize = 4 << 20;
 /// The nesting of JSON. Servers do not parse JSON, but every client and worker must be able to.
 pub const MAX_DEPTH: usize = 64;
 /// The number of characters to which a worker cuts the reason for an error.

@@ -12,7 +12,9 @@ use core::fmt;
 pub struct TaskId(pub u64);
 
 impl TaskId {
-    pub(crate) fn parse(field: &str) -> Option<Self> {
+    /// Returns `None` unless the field is a number.
+    #[must_use]
+    pub fn parse(field: &str) -> Option<Self> {
         field.parse().ok().map(Self)
     }
 }

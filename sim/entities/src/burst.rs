@@ -3,32 +3,48 @@
 //! The disks become slow, and a client makes more large calls than the servers may have unsynced.
 //! All must be answered, and no shard may change its leader. In some runs one of three disks hangs
 //! in the middle of the burst, and the other servers must then take over.
+//!
+//! In other runs the results are large. They must then wait in the workers, and not in the servers.
 
-use crate::grid::BURST;
+use crate::grid::{BURST, LARGE_RESULTS};
 use crate::message::{Task, fields};
 use crate::network::{CLIENTS, Network, SUPERVISOR};
 use crate::{Checked, MS, SECOND, violated};
+use chatroom_entity_protocol::limits::{LARGE_REPORT, MAX_UNLOGGED};
 use chatroom_machine::Duration;
 use chatroom_sim::names::{Client, Host};
 use chatroom_sim::plan::{Change, DiskFault, Plan, PlanError};
 use chatroom_sim::random::Choice;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 const CALLS: u32 = 240;
 /// The burst begins once no leader has changed for this long, so that they are balanced.
 const CALM: u64 = 10 * SECOND;
 /// The longest pause between two answers, which leaves time to notice a disk that hangs.
 const MAX_PAUSE: u64 = 20 * SECOND;
+const RECEIPT_TAG: &str = "receipt";
 const CLIENT: Client = Client {
     host: Host(0),
     number: CLIENTS,
 };
+
+#[derive(Default)]
+struct Supervisor {
+    /// The numbers of the tasks that have not run.
+    tasks: VecDeque<u64>,
+    /// How many of its results have no receipt.
+    unlogged: usize,
+}
 
 /// The client, and a supervisor at each server.
 pub(crate) struct BurstCheck<'a> {
     kind: &'a str,
     hosts: u16,
     arguments: String,
+    result: String,
+    supervisors: BTreeMap<Client, Supervisor>,
+    /// How many results they have sent.
+    results: usize,
     choice: Choice,
     /// How many leaders had been elected at `progress_at`.
     elections: u64,
@@ -43,10 +59,17 @@ impl<'a> BurstCheck<'a> {
     /// Returns `None` unless the plan asks for this check.
     pub(crate) fn of(plan: &Plan, kinds: &'a [String]) -> Result<Option<Self>, PlanError> {
         let size = BURST.get(plan)? as usize;
+        let (arguments, result) = match LARGE_RESULTS.get(plan)? {
+            0 => (size, 0),
+            _ => (0, size),
+        };
         Ok((size > 0).then(|| Self {
             kind: &kinds[0],
             hosts: plan.hosts,
-            arguments: format!("{{\"text\":\"{}\"}}", "x".repeat(size)),
+            arguments: format!("{{\"text\":\"{}\"}}", "x".repeat(arguments)),
+            result: format!("\"{}\"", "x".repeat(result)),
+            supervisors: BTreeMap::new(),
+            results: 0,
             choice: Choice::seed(plan.seed).on(BURST.name),
             elections: 0,
             progress_at: 0,
@@ -77,12 +100,32 @@ impl<'a> BurstCheck<'a> {
         }
         for (client, message) in std::mem::take(&mut network.received) {
             if let Some(task) = Task::parse(&message) {
-                network.send(client, format!("done\t{}\treturn\tok\tnull", task.number));
+                let supervisor = self.supervisors.entry(client).or_default();
+                supervisor.tasks.push_back(task.number);
+            } else if message.starts_with(RECEIPT_TAG) {
+                self.supervisors.entry(client).or_default().unlogged -= 1;
             } else if client == CLIENT {
                 self.handle_reply(network, &message, now)?;
             }
         }
+        self.run_tasks(network);
         Ok(self.unanswered.is_empty())
+    }
+
+    fn run_tasks(&mut self, network: &mut Network) {
+        let result = &self.result;
+        for (&client, supervisor) in &mut self.supervisors {
+            while supervisor.unlogged * result.len() < MAX_UNLOGGED
+                && let Some(task) = supervisor.tasks.pop_front()
+            {
+                self.results += 1;
+                network.send(client, format!("done\t{task}\treturn\tok\t{result}"));
+                if result.len() >= LARGE_REPORT {
+                    supervisor.unlogged += 1;
+                    network.send(client, format!("receipt\t{RECEIPT_TAG}\t{task}"));
+                }
+            }
+        }
     }
 
     fn begin(&mut self, network: &mut Network, now: u64) {
@@ -103,6 +146,13 @@ impl<'a> BurstCheck<'a> {
         if network.elections > self.elections && !self.has_hung {
             let text = "a shard has elected a leader during a burst, although nothing has failed";
             return violated("stable-leaders", text.into());
+        }
+        let answered = CALLS as usize - self.unanswered.len();
+        let ahead = self.results.saturating_sub(answered) * self.result.len();
+        // As much again may be on its way to the client. After a takeover, calls run twice.
+        if ahead > 2 * usize::from(self.hosts) * MAX_UNLOGGED && !self.has_hung {
+            let text = format!("{ahead} bytes of results wait in the servers");
+            return violated("bounded", text);
         }
         if now > self.progress_at + MAX_PAUSE {
             let left = self.unanswered.len();

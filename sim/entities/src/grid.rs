@@ -50,6 +50,8 @@ pub(crate) const FREE_SPACE: Note = Note::new("free-space", 0..=u32::MAX, 0);
 pub(crate) const BACKLOG: Note = Note::new("backlog", 0..=50_000, 0);
 /// The size of each call in that check's [burst](crate::burst), or 0 for no burst.
 pub(crate) const BURST: Note = Note::new("burst", 0..=250_000, 0);
+/// Whether that is the size of the calls' results, instead of their arguments.
+pub(crate) const LARGE_RESULTS: Note = Note::new("large-results", 0..=1, 0);
 
 impl Note {
     pub(crate) const fn new(name: &'static str, range: RangeInclusive<u32>, default: u32) -> Self {

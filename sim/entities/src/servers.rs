@@ -44,6 +44,8 @@
 //!   beyond a date that has come, so a late one violates this too. In a large backlog,
 //!   no delivery comes more than 2 s after the last.
 //! - `stable-leaders`: A burst on slow disks makes no shard elect a leader.
+//! - `bounded`: In such a burst, a supervisor that waits for its receipts gets only a bounded amount
+//!   of results ahead of the answers to their calls.
 //! - `disk-space`: No rewrite of files fills a disk. The scenario with
 //!   [small disks](chatroom_classic_worlds::kv::small_disks) has further properties.
 //! - `protocol`, `healthy`: Replies are well-formed. No replica stops, panics or fails to read a
@@ -112,7 +114,7 @@ const EXPECTED: [&str; 31] = [
 ];
 
 /// The notes that these plans may have. docs/reference/plans.md explains those for users.
-const NOTES: [&str; 21] = [
+const NOTES: [&str; 22] = [
     "backlog",
     "burst",
     "dates",
@@ -124,6 +126,7 @@ const NOTES: [&str; 21] = [
     "horizon",
     "indexes",
     "jobs",
+    "large-results",
     "maps",
     "posts",
     "queries",
@@ -145,7 +148,10 @@ const IDLE_BUGS: [(&str, IdleBug); 2] = [
     ("idles-on-backlog", IdleBug::BesideBacklog),
     ("overlooks-filling-disk", IdleBug::BesideFillingDisk),
 ];
-const OVERLOAD_BUGS: [(&str, OverloadBug); 1] = [("busy-disk-deposes", Agents::overrun_disk)];
+const OVERLOAD_BUGS: [(&str, OverloadBug); 2] = [
+    ("busy-disk-deposes", Agents::overrun_disk),
+    ("results-pile-up", Agents::confirm_reports_early),
+];
 const SPACE_BUGS: [(&str, SpaceBug); 3] = [
     ("ignores-free-space", SpaceBug::IgnoresFreeSpace),
     ("admits-growth", SpaceBug::AdmitsGrowth),

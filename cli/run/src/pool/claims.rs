@@ -5,6 +5,7 @@
 //! has what became of it.
 
 use super::Io;
+use super::receipts::Receipts;
 use crate::connection::ConnectionId;
 use crate::task::{Overrun, Task};
 use chatroom_entity_protocol::{Report, TaskId};
@@ -49,6 +50,7 @@ pub(super) struct Claims {
     open: BTreeMap<Rc<str>, Vec<Claim>>,
     notes: BTreeMap<Rc<str>, Note>,
     notes_size: usize,
+    pub(super) receipts: Receipts,
 }
 
 impl Claims {
@@ -58,7 +60,8 @@ impl Claims {
             self.notes_size -= note.size(&task.fields);
             match note {
                 Note::Done(effects) => {
-                    io.tell_server(claim, Report::Done { effects: &effects });
+                    let report = Report::Done { effects: &effects };
+                    self.receipts.send(io, &task, claim, report);
                     return None;
                 }
                 Note::Overran(how) => task.overrun = Some(how),
@@ -81,6 +84,7 @@ impl Claims {
 
     /// Drops the claims of a closed connection.
     pub(super) fn disconnect(&mut self, connection: ConnectionId) {
+        self.receipts.disconnect(connection);
         for claims in self.open.values_mut() {
             claims.retain(|claim| claim.connection != connection);
         }
@@ -90,7 +94,7 @@ impl Claims {
     pub(super) fn report(&mut self, io: &mut impl Io, task: &Task, report: Report<'_>) {
         let claims = self.open.get_mut(&task.fields).expect("it is in the pool");
         for claim in claims.drain(..) {
-            io.tell_server(claim, report);
+            self.receipts.send(io, task, claim, report);
         }
     }
 
@@ -104,7 +108,7 @@ impl Claims {
     ) {
         let claims = self.open.get_mut(&task.fields).expect("it is in the pool");
         for claim in claims.extract_if(.., |other| *other == claim) {
-            io.tell_server(claim, report);
+            self.receipts.send(io, task, claim, report);
         }
     }
 
@@ -112,7 +116,7 @@ impl Claims {
     pub(super) fn close(&mut self, io: &mut impl Io, task: Task, report: Report<'_>) {
         let claims = self.open.remove(&task.fields).expect("it is in the pool");
         for claim in &claims {
-            io.tell_server(*claim, report);
+            self.receipts.send(io, &task, *claim, report);
         }
         if let Report::Done { effects } = report
             && claims.is_empty()

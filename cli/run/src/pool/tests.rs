@@ -4,9 +4,11 @@ use super::mains::MAX_DRAINING_WORKERS;
 use super::*;
 use crate::workers::Source;
 use chatroom_entity_protocol::ToWorker;
+use chatroom_entity_protocol::limits::MAX_UNLOGGED;
 
 const STEP: Duration = Duration::from_millis(2);
 const LOAD_TIME: Duration = Duration::from_millis(100);
+const LARGE_RESULT: usize = 200_000;
 const CONCURRENCY: usize = 4096;
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -52,6 +54,8 @@ struct Model {
     answers: Vec<String>,
     /// The reads that servers got, and the data that workers got.
     reads: Vec<String>,
+    /// The reports whose receipts were asked for.
+    receipts: Vec<Claim>,
 }
 
 impl Workers for Model {
@@ -102,6 +106,7 @@ impl Workers for Model {
                 line = format!("done\t{number}\treturn\tok\t{worker}");
                 match action {
                     "wait" | "need" => {}
+                    "large" => line += &"0".repeat(LARGE_RESULT),
                     "block" | "cling" => process.blocked_until = time,
                     other => line = other.into(),
                 }
@@ -124,6 +129,10 @@ impl Io for Model {
 
     fn ask_server(&mut self, claim: Claim, read: &str) {
         self.reads.push(format!("{}: {read}", claim.connection));
+    }
+
+    fn ask_receipt(&mut self, claim: Claim) {
+        self.receipts.push(claim);
     }
 
     fn tell_server(&mut self, claim: Claim, report: Report<'_>) {
@@ -949,4 +958,31 @@ fn a_crowd_of_queries_delays_no_other_client_and_those_that_are_cancelled_never_
     world.pool.tick(&mut world.model);
     assert!(world.pool.fresh.is_empty());
     assert_eq!(world.model.runs + world.model.answers.len(), 101);
+}
+
+#[test]
+fn results_without_a_receipt_stop_only_their_own_handler() {
+    let mut world = World::new();
+    world.call(200, "large 0");
+    while world.model.runs < 200 {
+        world.run(1);
+        let receipts = mem::take(&mut world.model.receipts);
+        assert!(!receipts.is_empty());
+        assert!(receipts.len() * LARGE_RESULT <= 3 * MAX_UNLOGGED);
+        for claim in receipts {
+            world.pool.handle_receipt(claim);
+        }
+    }
+
+    world.call(200, "large 0");
+    world.run(1);
+    let runs = world.model.runs;
+    world.call(1, "wait 0");
+    world.run(1);
+    assert_eq!(world.model.runs, runs + 1);
+
+    world.pool.handle_disconnect(&mut world.model, 1);
+    world.call(1, "large 0");
+    world.run(1);
+    assert_eq!(world.model.runs, runs + 2);
 }

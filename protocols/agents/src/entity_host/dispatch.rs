@@ -5,6 +5,7 @@
 //! a bucket of keys, needs nothing from the old one.
 
 use super::batches::{BatchSizes, send_task};
+use super::connections::Waiter;
 use super::declarations::Declarations;
 use super::early::EarlyRuns;
 use super::executors::Executors;
@@ -16,7 +17,12 @@ use crate::event::Cx;
 use crate::keys::GroupId;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
-use chatroom_entity_protocol::{Batch, Ticket};
+use chatroom_entity_protocol::limits::MAX_WINDOW;
+use chatroom_entity_protocol::{Batch, TaskId, Ticket};
+use chatroom_machine::Conn;
+
+/// While this many reports of a type wait for the log, none of its calls is handed out.
+const MAX_LOGGING: usize = 2 * MAX_WINDOW;
 
 /// A run whose report is on its way through the log.
 #[derive(Debug)]
@@ -24,6 +30,9 @@ struct Logging {
     run: Run,
     group: GroupId,
     growth: usize,
+    /// The supervisor, and its id for the task.
+    task: (Conn, TaskId),
+    receipt: Option<Waiter>,
 }
 
 #[derive(Debug, Default)]
@@ -32,6 +41,8 @@ pub(super) struct Dispatcher {
     taken: BTreeSet<(BucketAddress, Ticket)>,
     /// By request number.
     logging: BTreeMap<u64, Logging>,
+    /// How many of them each agent has, unless that is 0.
+    counts: BTreeMap<u64, usize>,
     /// By how many bytes those reports will grow each replica group.
     growth: BTreeMap<GroupId, usize>,
     /// The runs whose reports may be lost. Their calls are handed out again after a pause.
@@ -133,7 +144,8 @@ impl Dispatcher {
         changes
     }
 
-    /// Gives a ticket to a supervisor, unless it needs none. Returns `false` if none has room.
+    /// Gives a ticket to a supervisor, unless it needs none. Returns `false` if none has room,
+    /// or the log has none for its report.
     fn hand_out(
         &mut self,
         cx: &mut Cx<'_>,
@@ -162,6 +174,9 @@ impl Dispatcher {
             || self.early.covers(address, key)
         {
             return true;
+        }
+        if self.counts.get(&agent.id) >= Some(&MAX_LOGGING) {
+            return false;
         }
         let further = if declarations.is_free_of_io(&agent.name) {
             self.sizes.further(shard, address, key)
@@ -195,15 +210,56 @@ impl Dispatcher {
 
     /// Notes that the request `number` carries the report of a run, which will grow its group by
     /// `growth` bytes.
-    pub(super) fn begin_logging(&mut self, number: u64, run: Run, group: GroupId, growth: usize) {
+    pub(super) fn begin_logging(
+        &mut self,
+        number: u64,
+        task: (Conn, TaskId),
+        run: Run,
+        group: GroupId,
+        growth: usize,
+    ) {
         *self.growth.entry(group).or_default() += growth;
-        self.logging.insert(number, Logging { run, group, growth });
+        *self.counts.entry(run.address.agent).or_default() += 1;
+        let logging = Logging {
+            run,
+            group,
+            growth,
+            task,
+            receipt: None,
+        };
+        self.logging.insert(number, logging);
+    }
+
+    /// Keeps a request for a receipt. Returns `false` if the report does not wait for the log, or
+    /// has such a request already.
+    pub(super) fn await_logging(&mut self, task: TaskId, waiter: &Waiter) -> bool {
+        // The request follows its report, which is therefore among the latest.
+        let mut reports = self.logging.values_mut();
+        let report = reports.rfind(|report| report.task == (waiter.client, task));
+        let Some(report) = report.filter(|report| report.receipt.is_none()) else {
+            return false;
+        };
+        report.receipt = Some(waiter.clone());
+        true
+    }
+
+    /// Returns who waits for the end of the request `number`.
+    pub(super) fn take_receipt(&mut self, number: u64) -> Option<Waiter> {
+        self.logging.get_mut(&number)?.receipt.take()
     }
 
     /// Handles the end of a request. Returns `false` if it did not carry a report.
     pub(super) fn end_logging(&mut self, server: &impl Server, number: u64) -> bool {
-        let Some(Logging { run, group, growth }) = self.logging.remove(&number) else {
+        let Some(Logging {
+            run, group, growth, ..
+        }) = self.logging.remove(&number)
+        else {
             return false;
+        };
+        let agent = run.address.agent;
+        match self.counts[&agent] - 1 {
+            0 => self.counts.remove(&agent),
+            left => self.counts.insert(agent, left),
         };
         match self.growth_of(group) - growth {
             0 => self.growth.remove(&group),

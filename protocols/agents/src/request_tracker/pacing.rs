@@ -1,7 +1,7 @@
 //! Paces the requests to an agent whose backlog exceeds what a leader can queue.
 //!
-//! Clients are throttled before that, but the results of workers are not. A leader would drop
-//! most of them, and their streams would then wait for ever longer timeouts.
+//! Backpressure bounds what each client and each kind of call adds to a backlog, but their sum can
+//! be larger. A leader would drop the excess, and its streams would wait for ever longer timeouts.
 
 use super::RequestTracker;
 use super::streams::MAX_BATCH_BYTES;

@@ -21,7 +21,7 @@
 //!   properties hold across that. These plans publish no events, whose numbers would jump.
 //! - 7%: The disks have a capacity, and the run ends with a rewrite of files while they are
 //!   [nearly full](crate::tight_disks).
-//! - 0.5%: Nothing happens but a [burst](crate::burst) of large calls on slow disks.
+//! - 0.5%: Nothing happens but a [burst](crate::burst) of large calls or results on slow disks.
 
 use super::exerciser;
 use super::features::add_features;
@@ -29,7 +29,8 @@ use crate::directive::Directive;
 use crate::feed;
 use crate::generate::{add, add_workload, any_host, dense_faults};
 use crate::grid::{
-    BACKLOG, BURST, FREE_SPACE, HAS_FEED, HIGH_WATER, HISTORY, QUOTA, SCRUBS, SHARDS, TIMEOUT,
+    BACKLOG, BURST, FREE_SPACE, HAS_FEED, HIGH_WATER, HISTORY, LARGE_RESULTS, QUOTA, SCRUBS,
+    SHARDS, TIMEOUT,
 };
 use crate::tight_disks::MIN_FREE;
 use crate::{MS, SECOND};
@@ -127,6 +128,7 @@ fn burst(seed: u64, choice: Choice) -> Plan {
     let mut plan = without_faults(seed, choice);
     SHARDS.set(&mut plan, choice.on("shards").between(48, 64));
     BURST.set(&mut plan, choice.on("size").between(200_000, 250_000));
+    LARGE_RESULTS.set(&mut plan, choice.on("results").below(2));
     plan
 }
 
