@@ -50,6 +50,7 @@ mod request;
 mod server;
 mod space;
 mod supervisors;
+mod taken;
 mod waiting;
 
 pub(crate) use connections::Waiter;

@@ -29,8 +29,12 @@ pub(super) fn entity_of(address: BucketAddress, key: &str) -> Entity {
     (address, hash(key.as_bytes()))
 }
 
-/// Sends a task to a supervisor, with a trace for each of its calls.
-pub(super) fn send_task(cx: &mut Cx<'_>, (supervisor, id): (Conn, TaskId), batch: Batch<'_>) {
+/// Sends a task to a supervisor, with a trace for each of its calls. Returns its size in bytes.
+pub(super) fn send_task(
+    cx: &mut Cx<'_>,
+    (supervisor, id): (Conn, TaskId),
+    batch: Batch<'_>,
+) -> usize {
     let calls = || once(&batch.first).chain(&batch.further);
     let traces: Vec<_> = calls()
         .map(|call| trace_of(call.id, call.lineage.trace))
@@ -39,7 +43,10 @@ pub(super) fn send_task(cx: &mut Cx<'_>, (supervisor, id): (Conn, TaskId), batch
     for (call, trace) in once(&mut task.first).chain(&mut task.further).zip(&traces) {
         call.lineage.trace = trace;
     }
-    send(cx, supervisor, to_text(Assignment { id, task }).into());
+    let message = to_text(Assignment { id, task });
+    let size = message.len();
+    send(cx, supervisor, message.into());
+    size
 }
 
 /// The busy entities whose batches are limited.

@@ -11,11 +11,12 @@ use super::early::EarlyRuns;
 use super::executors::Executors;
 use super::server::{Server, Shard};
 use super::supervisors::{Run, Supervisors, Work};
+use super::taken::{Handler, Taken};
 use super::waiting::{Place, Waiting};
 use crate::agent::BucketAddress;
 use crate::event::Cx;
 use crate::keys::GroupId;
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use chatroom_entity_protocol::limits::MAX_WINDOW;
 use chatroom_entity_protocol::{Batch, TaskId, Ticket};
@@ -38,7 +39,7 @@ struct Logging {
 #[derive(Debug, Default)]
 pub(super) struct Dispatcher {
     /// The tickets of the runs that are with a supervisor, in `logging` or in `unsettled`.
-    taken: BTreeSet<(BucketAddress, Ticket)>,
+    taken: Taken,
     /// By request number.
     logging: BTreeMap<u64, Logging>,
     /// How many of them each agent has, unless that is 0.
@@ -170,12 +171,14 @@ impl Dispatcher {
         };
         // A key's ticket waits again when a run of that key is released.
         if ticket.epoch != state.buckets[&bucket].epoch
-            || self.taken.contains(&(address, ticket))
+            || self.taken.contains(address, ticket)
             || self.early.covers(address, key)
         {
             return true;
         }
-        if self.counts.get(&agent.id) >= Some(&MAX_LOGGING) {
+        let (_, name) = entities.kind_of_call(key).expect("a ticket has a call");
+        let handler = Handler::new(agent.id, name);
+        if !self.taken.has_room_for(handler) || self.counts.get(&agent.id) >= Some(&MAX_LOGGING) {
             return false;
         }
         let further = if declarations.is_free_of_io(&agent.name) {
@@ -195,7 +198,6 @@ impl Dispatcher {
         let Some((client, id)) = supervisors.assign(cx, &agent.name, run) else {
             return false;
         };
-        self.taken.insert((address, ticket));
         let first = entities
             .task(&agent.name, key)
             .expect("a ticket has a call");
@@ -204,7 +206,8 @@ impl Dispatcher {
             is_early: false,
             further,
         };
-        send_task(cx, (client, id), batch);
+        let size = send_task(cx, (client, id), batch);
+        self.taken.insert(address, ticket, handler, size);
         true
     }
 
@@ -273,7 +276,7 @@ impl Dispatcher {
         if shard.is_none_or(|shard| shard.entities.is_valid(ticket.number)) {
             self.unsettled.push(run);
         } else {
-            self.taken.remove(&(run.address, ticket));
+            self.taken.remove(run.address, ticket);
         }
         true
     }
@@ -286,7 +289,7 @@ impl Dispatcher {
     pub(super) fn release(&mut self, runs: impl IntoIterator<Item = Run>) {
         for run in runs {
             if let Work::Queued { ticket, .. } = run.work {
-                self.taken.remove(&(run.address, ticket));
+                self.taken.remove(run.address, ticket);
             } else {
                 self.early.end(run.entity());
             }

@@ -1,6 +1,6 @@
-//! A burst of calls, and the calls of other keys. The supervisor's window has 8 tasks.
+//! A burst of calls, and the calls of other keys.
 
-use super::{End, Grid};
+use super::{End, Grid, calls};
 use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::String;
@@ -14,7 +14,7 @@ struct Worker {
 }
 
 impl Worker {
-    /// Begins a burst of calls of `ring`, which fills the window.
+    /// Begins a burst of calls of `ring`, which fills the window of 8 tasks.
     fn with_burst(grid: &mut Grid, client: End) -> Self {
         let supervisor = grid.supervise(1);
         grid.exchange(client, "call|a|A|root|spread|{}|c|1|1");
@@ -69,4 +69,28 @@ fn a_burst_gets_half_of_the_tasks_beside_a_backlog_of_clients() {
     let order = worker.run(&mut grid, 40);
     let rings = order.iter().filter(|call| *call == "entity ring");
     assert_eq!(rings.count(), 20);
+}
+
+#[test]
+fn large_calls_stay_in_their_mailboxes_and_delay_no_other_handler() {
+    const SIZE: usize = 60_000;
+    let mut grid = Grid::with_entities();
+    let client = grid.greet(0);
+    let supervisor = grid.greet(1);
+    let text = "x".repeat(SIZE);
+    let mut tasks = 0;
+    for number in 1..=600 {
+        let call = format!("call|b|A|k{number}|large|{{\"a\":\"{text}\"}}|c|{number}|1");
+        grid.exchange(client, &call);
+        tasks += grid.exchange(supervisor, "work|w|4096|A").len();
+    }
+    assert!(
+        (31 << 20..33 << 20).contains(&(tasks * SIZE)),
+        "{tasks} tasks"
+    );
+
+    grid.exchange(client, "call|a|A|ann|small|{}|c|601|1");
+    assert_eq!(calls(&grid.news(supervisor)), ["0|client|small|{}"]);
+    let next = grid.exchange(supervisor, "done|1|return|ok|1");
+    assert!(calls(&next)[0].starts_with("0|client|large|"));
 }
