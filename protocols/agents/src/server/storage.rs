@@ -90,9 +90,10 @@ impl Storage {
         if let Some(owner) = owner(&groups.directory, group, groups.setup.id) {
             let is_chunk = matches!(what, ToStore::Chunk(_));
             let leads = groups.replicas[group].as_ref().is_some_and(Replica::leads);
-            let proposed = match &what {
-                ToStore::Record(record) if leads => Some(record.len()),
-                _ => None,
+            let proposed = if leads && let ToStore::Record(record) = &what {
+                Some(record.len())
+            } else {
+                None
             };
             self.journal.store(owner, what, |record| append(cx, record));
             if let Some(bytes) = proposed {
