@@ -31,8 +31,6 @@ const CANDIDACY_DELAY: u64 = 3;
 /// How long a proposal may stay undecided before it is resent to the acceptors that have not
 /// acknowledged it, in multiples of [`Config::pause`]. The interval doubles with each retry.
 const RESEND_TIMEOUT: u64 = 5;
-/// How many failed ballots still lengthen the backoff after a peer has connected.
-const REMEMBERED_FAILURES: u32 = 2;
 /// How long a peer may stay silent during catch-up before another peer is asked, in multiples of
 /// [`Config::pause`]. A slow link can need this long for one message, and each retry makes it carry
 /// the same slots again, so the timeout doubles. A disconnect cancels the request at once.
@@ -409,7 +407,8 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
     }
 
     /// Reports a new connection to `peer`. Unanswered requests are resent, since messages on
-    /// earlier connections may have been lost.
+    /// earlier connections may have been lost. A long backoff between elections ends, since the
+    /// ballots may have failed for lack of links.
     pub fn handle_peer_up(&mut self, peer: u32) {
         self.group.peers[peer as usize] = Peer {
             up: true,
@@ -420,15 +419,8 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
         }
         self.out.send(peer, Message::Status(self.status()));
         self.send_requests(peer);
-    }
-
-    /// Shortens a long backoff between elections. Call it when a peer connects, because the ballots
-    /// may have failed for lack of links.
-    pub fn forget_failed_ballots(&mut self) {
-        if self.election.failed_ballots > REMEMBERED_FAILURES {
-            self.election.failed_ballots = REMEMBERED_FAILURES;
-            self.election.next_attempt = Instant::ZERO;
-        }
+        let remembered = self.group.quorums.remembered_failures();
+        self.election.forget_failures(remembered);
     }
 
     /// Reports that the connection to `peer` is lost.

@@ -50,6 +50,14 @@ impl Election {
         self.next_attempt = self.next_attempt.min(now + longest);
     }
 
+    /// Ends the backoff if more than `remembered` ballots have failed, and counts only that many.
+    pub(crate) const fn forget_failures(&mut self, remembered: u32) {
+        if self.failed_ballots > remembered {
+            self.failed_ballots = remembered;
+            self.next_attempt = Instant::ZERO;
+        }
+    }
+
     /// Schedules the next election attempt. The delay depends on the server's id, or two servers
     /// could keep deposing each other.
     pub(crate) fn back_off(&mut self, now: Instant, pause: Duration, id: u32, servers: usize) {

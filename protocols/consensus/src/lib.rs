@@ -39,7 +39,7 @@
 //! After promising a ballot, a server supports no other candidate for as long as other acceptors
 //! may need to store their promises. All other timeouts are multiples of [`Config::pause`]. The
 //! election backoff is longer on a slow disk, and doubles with every ballot that ends before it has
-//! decided anything.
+//! decided anything. A new connection shortens it again.
 //!
 //! # A new leader
 //! A candidate stores its ballot before it asks for promises; otherwise it could use one ballot for

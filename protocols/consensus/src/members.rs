@@ -63,6 +63,12 @@ pub trait Quorums: Clone + Debug + Hash {
         self.window().clamp(1, ALPHA)
     }
 
+    /// Returns how many failed ballots still lengthen the backoff between elections after a peer
+    /// has connected. Only an injected bug overrides this.
+    fn remembered_failures(&self) -> u32 {
+        2
+    }
+
     /// Returns whether this server may lead. If not, it steps down, and still votes.
     fn may_lead(&self) -> bool {
         true

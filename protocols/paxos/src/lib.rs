@@ -477,7 +477,6 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
         }
         self.publish(cx, &format!("up {peer}"));
         self.consensus.handle_peer_up(peer);
-        self.consensus.forget_failed_ballots();
         self.run(cx);
         self.confirm_again(cx, peer);
         self.announce_allowance_to(cx, peer);

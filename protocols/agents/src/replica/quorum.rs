@@ -13,6 +13,8 @@ pub(super) struct QuorumRule {
     pub(super) is_retiring: bool,
     /// Whether the replica has stopped applying the log.
     pub(super) is_stopped: bool,
+    /// Whether the bug `backoff-kept` is injected.
+    keeps_backoff: bool,
 }
 
 impl QuorumRule {
@@ -24,6 +26,15 @@ impl QuorumRule {
                 .is_some_and(|chain| chain.head() != Some(env.server)),
             is_retiring: false,
             is_stopped: false,
+            keeps_backoff: false,
+        }
+    }
+}
+
+impl super::Replica {
+    pub(crate) fn inject_kept_backoff(&mut self) {
+        if let Some(consensus) = self.consensus() {
+            consensus.quorums_mut().keeps_backoff = true;
         }
     }
 }
@@ -38,6 +49,14 @@ impl Quorums for QuorumRule {
             members.ids().count()
         } else {
             InitialQuorum::All.size(members)
+        }
+    }
+
+    fn remembered_failures(&self) -> u32 {
+        if self.keeps_backoff {
+            u32::MAX
+        } else {
+            InitialQuorum::All.remembered_failures()
         }
     }
 

@@ -168,6 +168,8 @@ injected_bugs! {
     NoTunnels: "no-tunnels",
     /// A server that has not heard of a new agent says that it does not exist.
     StaleDenial: "stale-denial",
+    /// The backoff between elections stays long after the links that made them fail are back.
+    BackoffKept: "backoff-kept",
 }
 
 /// The options of [`Flawed`].
@@ -586,6 +588,9 @@ impl Protocol for Flawed {
     }
 
     fn peer_up(&mut self, cx: &mut Cx<'_>, peer: u32) {
+        if self.has(Flaw::BackoffKept) {
+            self.replicas().for_each(Replica::inject_kept_backoff);
+        }
         self.agents.peer_up(cx, peer);
     }
 

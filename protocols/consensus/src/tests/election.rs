@@ -150,6 +150,21 @@ fn the_backoff_doubles_with_each_failed_ballot() {
 }
 
 #[test]
+fn a_new_connection_ends_a_long_backoff() {
+    let mut server = Server::new().candidate();
+    for round in 1..12 {
+        server.receive(0, Nack(ballot(10 * round, 0)));
+        assert_ne!(server.after(100_000).take_over(), []);
+    }
+    server.receive(0, Nack(ballot(200, 0)));
+    server.connect(2);
+    assert_eq!(server.take_over(), [Store(Promised(ballot(201, ME)))]);
+    server.receive(0, Nack(ballot(210, 0)));
+    assert_eq!(server.after(959).take_over(), []);
+    assert_ne!(server.after(1).take_over(), []);
+}
+
+#[test]
 fn a_deposed_leader_backs_off_only_if_it_proposed_and_decided_nothing() {
     for (texts, decided, backs_off) in [
         (&[][..], 0, false),

@@ -9,7 +9,7 @@
 //! - `reads`: Present if the agents that `composition` generates, except `locks`, allow local
 //!   reads.
 //! - `scenario`: A targeted test with a few agents: `locks`, `reads`, `retries`, `keys`, `servers`,
-//!   `backup`, `flood`, `deploy` or `cuts`. The number in `composition` selects a variant.
+//!   `backup`, `flood`, `deploy`, `cuts` or `flaps`. The number in `composition` selects a variant.
 //! - `initial-servers`: The number of servers with which a grid of agents begins. The other hosts
 //!   join later.
 //! - `peer-lag`: `--max-lag` in bytes for servers with agents. It also sets small limits for

@@ -3,6 +3,7 @@
 //! expires undisturbed, and the checker can demand little availability.
 
 mod cuts;
+mod flaps;
 mod reads;
 mod retries;
 mod servers;
@@ -79,6 +80,7 @@ impl Scenario {
                 script.add_reads(goal, choice);
             }
             Self::Cuts => script.add_cuts(families, choice),
+            Self::Flaps => script.add_flaps(choice),
             Self::Locks => script.add_locks(choice),
             Self::Retries => script.add_retries(choice),
             Self::Keys => script.add_keys(families, choice),

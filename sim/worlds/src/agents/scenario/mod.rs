@@ -7,6 +7,7 @@
 //! disk; servers that join and leave; a flood against small limits; or the deployment of a changed
 //! handler. In the profiles `chaos` and `swarm`, some further seeds run the scenario `cuts`, in
 //! which one or many links among three to five servers stay cut for up to 44 s, until the run ends.
+//! Others run `flaps`, in which all links break several times a second for up to a minute.
 
 mod agents;
 mod generate;
@@ -57,6 +58,8 @@ pub(super) enum Scenario {
     /// Links stay cut for longer than any timeout, while clients read and write, agents call each
     /// other, a store is split and an agent is added.
     Cuts,
+    /// Links break again and again, so that many elections fail, and then stay up.
+    Flaps,
 }
 
 impl Scenario {
@@ -70,13 +73,16 @@ impl Scenario {
             Self::Flood => "flood",
             Self::Deploy => "deploy",
             Self::Cuts => "cuts",
+            Self::Flaps => "flaps",
         }
     }
 
     /// Returns the scenario of a seed. About half of the seeds have one, but none under the fault
     /// profile `bytes`, which damages bytes in transit.
     pub(super) fn draw(seed: u64, profile: Profile) -> Option<Self> {
-        match Choice::seed(seed).on(SCENARIO).below(16) {
+        let choice = Choice::seed(seed).on(SCENARIO);
+        let breaks_links = matches!(profile, Profile::Chaos | Profile::Swarm);
+        match choice.below(16) {
             _ if profile == Profile::Bytes => None,
             0 | 1 => Some(Self::Locks),
             12 => Some(Self::Reads),
@@ -84,7 +90,8 @@ impl Scenario {
             4 => Some(Self::Flood),
             5 => Some(Self::Deploy),
             13 => Some(Self::Retries),
-            14 if matches!(profile, Profile::Chaos | Profile::Swarm) => Some(Self::Cuts),
+            14 if breaks_links => Some(Self::Cuts),
+            8 if breaks_links && choice.on("flaps").chance(400) => Some(Self::Flaps),
             2 | 15 => Some(Self::Servers),
             _ => None,
         }
@@ -103,12 +110,13 @@ impl Scenario {
             Self::Flood,
             Self::Deploy,
             Self::Cuts,
+            Self::Flaps,
         ];
         match all.into_iter().find(|scenario| scenario.name() == name) {
             None => fault(
                 0,
                 format!(
-                    "note {SCENARIO} {name:?}: expected locks, reads, retries, keys, servers, flood, deploy or cuts"
+                    "note {SCENARIO} {name:?}: expected locks, reads, retries, keys, servers, flood, deploy, cuts or flaps"
                 ),
             ),
             found => Ok(found),
@@ -162,6 +170,7 @@ impl Scenario {
                 volatile("volatile-store", "kv"),
                 replicated("store", "kv"),
             ],
+            Self::Flaps => vec![sharded(8)],
             Self::Retries => {
                 let tally = AgentSpec {
                     shards: (!varies("tally", "unsharded", 200)).then_some(2),
