@@ -1066,8 +1066,8 @@ impl<E> Context<'_, E> {
     }
 
     /// Returns how many bytes will be free on the disk once all unsaved records are written, or
-    /// `None` if the driver can't tell. A server exits if a write fails, so optional writes such as
-    /// snapshots should wait until they fit.
+    /// `None` if the driver can't tell. A full disk hangs, so optional writes such as snapshots
+    /// should wait until they fit.
     #[must_use]
     pub fn free_space(&self) -> Option<u64> {
         self.volumes.free_space()
@@ -1077,6 +1077,12 @@ impl<E> Context<'_, E> {
     /// the record, or a [`LOG_BARRIER`](chatroom_machine::LOG_BARRIER) in its place.
     pub fn abandon(&mut self, volume: VolumeId, number: u64) {
         self.volumes.abandon(volume, number);
+    }
+
+    /// Gives up the newest snapshot of a volume, if it was [stored aside](Self::store_aside) and is
+    /// not durable yet. It no longer counts against the free space, but may still become durable.
+    pub fn abandon_snapshot(&mut self, volume: VolumeId) {
+        self.volumes.abandon_snapshot(volume);
     }
 
     /// Discards the records of a log up to and including `through`. Space is freed lazily, so a

@@ -21,20 +21,23 @@ enum Record {
     Foreground(Vec<u8>),
     /// A background record, which does not count towards backpressure.
     Background(Arc<Vec<u8>>),
+    /// A snapshot in the background that the driver need not write. It keeps its number, since
+    /// its last write may be in progress.
+    Abandoned(Arc<Vec<u8>>),
 }
 
 impl Record {
     fn bytes(&self) -> &[u8] {
         match self {
             Self::Foreground(bytes) => bytes,
-            Self::Background(bytes) => bytes,
+            Self::Background(bytes) | Self::Abandoned(bytes) => bytes,
         }
     }
 
     const fn cost(&self) -> usize {
         match self {
             Self::Foreground(bytes) => bytes.len() + OVERHEAD,
-            Self::Background(_) => 0,
+            Self::Background(_) | Self::Abandoned(_) => 0,
         }
     }
 }
@@ -158,6 +161,24 @@ impl Volumes {
         }
     }
 
+    pub(crate) fn abandon_snapshot(&mut self, volume: VolumeId) {
+        let unsaved = &mut self.volumes[volume.index()];
+        if self.free_space.is_some()
+            && let Some(last) = unsaved.records.back_mut()
+            && let Record::Background(bytes) = last
+        {
+            self.bytes -= bytes.len();
+            *last = Record::Abandoned(Arc::clone(bytes));
+            self.abandoned.push((volume, unsaved.next - 1));
+            // No driver goes back to an earlier one, so a volume holds the memory of only one.
+            for earlier in unsaved.records.iter_mut().rev().skip(1) {
+                if let Record::Abandoned(bytes) = earlier {
+                    *bytes = Arc::default();
+                }
+            }
+        }
+    }
+
     pub(crate) fn take_abandoned(&mut self) -> Abandoned {
         core::mem::take(&mut self.abandoned)
     }
@@ -272,7 +293,9 @@ impl Volumes {
         }
         for record in unsaved.records.drain(..count) {
             self.cost -= record.cost();
-            self.bytes -= record.bytes().len();
+            if !matches!(record, Record::Abandoned(_)) {
+                self.bytes -= record.bytes().len();
+            }
         }
         let latency = self.since.map_or(Duration::ZERO, |since| now.since(since));
         // Volumes that were synced together are reported at the same instant. Only the first is a

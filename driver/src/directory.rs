@@ -2,7 +2,7 @@
 //! process.
 
 use crate::error::{DiskError, Error};
-use crate::predecessor;
+use crate::{Stop, predecessor};
 use chatroom_storage::Disk;
 use rustix::fs::{AtFlags, Dir, Mode, OFlags, fstat, fstatvfs, openat, renameat, statat, unlinkat};
 use rustix::io::Errno;
@@ -44,6 +44,15 @@ fn failed(operation: &'static str, path: PathBuf) -> impl FnOnce(io::Error) -> D
     move |cause| DiskError::new(operation, path, cause)
 }
 
+/// Lets a server start on a full disk without a file that only improves diagnoses.
+fn omit_if_full(error: DiskError) -> Result<(), DiskError> {
+    if error.is_out_of_space() {
+        Ok(())
+    } else {
+        Err(error)
+    }
+}
+
 /// Locks a file; returns `false` if another process has locked it.
 fn lock(file: &File) -> io::Result<bool> {
     match file.try_lock() {
@@ -71,8 +80,46 @@ fn open(directory: &File, name: &str, flags: OFlags) -> io::Result<File> {
     Ok(file)
 }
 
+/// Repeats a call while it fails for lack of space, and `wait` returns true.
+fn patiently<T>(
+    wait: &mut dyn FnMut() -> bool,
+    mut call: impl FnMut() -> Result<T, DiskError>,
+) -> Result<T, DiskError> {
+    loop {
+        match call() {
+            Err(error) if error.is_out_of_space() && wait() => {}
+            result => return result,
+        }
+    }
+}
+
+/// Creates what a new server needs before its driver can lock the directory `path`. If the disk is
+/// full, calls `report` once, and waits for space until `stop` is requested.
+///
+/// # Errors
+/// [`Error::Storage`].
+pub fn prepare_directory(path: &Path, stop: &Stop, report: impl FnOnce()) -> Result<(), Error> {
+    let mut report = Some(report);
+    let mut wait = || {
+        if let Some(report) = report.take() {
+            report();
+        }
+        !stop.pause()
+    };
+    let lock = create(path, &mut wait)
+        .and_then(|handle| patiently(&mut wait, || open_lock(&handle, path)));
+    lock.map(drop).map_err(|cause| Error::Storage {
+        path: path.to_owned(),
+        cause: chatroom_storage::Error::Disk(cause),
+    })
+}
+
+fn open_lock(directory: &File, path: &Path) -> Result<File, DiskError> {
+    open(directory, LOCK, OFlags::RDWR | OFlags::CREATE).map_err(failed("open", path.join(LOCK)))
+}
+
 /// Opens a directory, and creates it for its owner alone if it does not exist.
-fn create(path: &Path) -> Result<File, DiskError> {
+fn create(path: &Path, wait: &mut dyn FnMut() -> bool) -> Result<File, DiskError> {
     let missing = path.ancestors().take_while(|new| !new.is_dir());
     let missing: Vec<_> = missing.filter(|new| *new != Path::new("")).collect();
     // Each new directory's entry in its parent must be durable before anything is created in it.
@@ -80,8 +127,10 @@ fn create(path: &Path) -> Result<File, DiskError> {
     for new in missing.into_iter().rev() {
         // Servers of other users may share the directories above it.
         let mode = if new == path { 0o700 } else { 0o777 };
-        let created = DirBuilder::new().recursive(true).mode(mode).create(new);
-        created.map_err(failed("create the directory", new.to_owned()))?;
+        patiently(wait, || {
+            let created = DirBuilder::new().recursive(true).mode(mode).create(new);
+            created.map_err(failed("create the directory", new.to_owned()))
+        })?;
         let parent = new.parent().filter(|parent| *parent != Path::new(""));
         let parent = parent.unwrap_or(Path::new("."));
         File::open(parent)
@@ -111,15 +160,13 @@ impl Directory {
                 pid: pid.trim().parse().ok(),
             }
         };
-        let handle = create(path).map_err(storage)?;
+        let handle = create(path, &mut || false).map_err(storage)?;
         // Some network file systems lock files but no directories.
         if !lock(&handle).unwrap_or(true) {
             return Err(locked(open(&handle, LOCK, OFlags::RDONLY).ok()));
         }
         let at = || path.join(LOCK);
-        let mut file = open(&handle, LOCK, OFlags::RDWR | OFlags::CREATE)
-            .map_err(failed("open", at()))
-            .map_err(storage)?;
+        let mut file = open_lock(&handle, path).map_err(storage)?;
         if !lock(&file).map_err(failed("lock", at())).map_err(storage)? {
             return Err(locked(Some(file)));
         }
@@ -127,6 +174,7 @@ impl Directory {
         file.set_len(0)
             .and_then(|()| file.write_all(pid.as_bytes()))
             .map_err(failed("write to", at()))
+            .or_else(omit_if_full)
             .map_err(storage)?;
         let mut directory = Self {
             path: path.to_owned(),
@@ -141,6 +189,7 @@ impl Directory {
             open(&directory.handle, ADDRESSES, flags)
                 .and_then(|mut file| file.write_all(lines.as_bytes()))
                 .map_err(failed("write to", path.join(ADDRESSES)))
+                .or_else(omit_if_full)
                 .map_err(storage)?;
         }
         Ok(directory)
@@ -226,6 +275,10 @@ impl Disk for Directory {
     fn sync_names(&mut self) -> Result<(), DiskError> {
         let synced = self.handle.sync_all();
         synced.map_err(failed("sync the directory", self.path.clone()))
+    }
+
+    fn is_out_of_space(&self, error: &DiskError) -> bool {
+        error.is_out_of_space()
     }
 
     fn free_space(&mut self) -> Option<u64> {

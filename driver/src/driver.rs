@@ -12,7 +12,7 @@ use crate::lingering::LingeringClose;
 use crate::observer::Observer;
 use crate::remote::Remotes;
 use crate::storage::{Files, FreeSpace};
-use crate::{Addresses, Clock, Error, Os, System, predecessor};
+use crate::{Addresses, Clock, Error, Os, Stop, System, predecessor};
 use batches::Batch;
 use chatroom_machine::{Conn, Dialled, ListenerId, Machine};
 use chatroom_machine::{Duration, Instant};
@@ -86,6 +86,8 @@ pub struct Driver<M, O, S: System = Os> {
     batcher: Batcher,
     /// Whether a [`Change::Store`] was reported for which no batch was taken yet.
     store_reported: bool,
+    /// Whether the last commit has stalled for lack of space.
+    is_disk_full: bool,
 }
 
 /// How a runtime waits for a socket to become readable. This determines the mode of the sockets.
@@ -232,6 +234,7 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
             free_space: None,
             batcher: Batcher::new(volumes),
             store_reported: false,
+            is_disk_full: false,
         })
     }
 
@@ -242,7 +245,20 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
     /// [`Error::Storage`] if the machine's files cannot be used, and [`Error::Refused`] if the
     /// machine can't run with their contents.
     pub fn start(&mut self) -> Result<(), Error> {
-        self.recover()?;
+        self.start_with(None)
+    }
+
+    /// Like [`start`](Driver::start), but if the recovery needs disk space, waits for some until
+    /// `stop` is requested.
+    ///
+    /// # Errors
+    /// As `start`.
+    pub fn start_patiently(&mut self, stop: &Stop) -> Result<(), Error> {
+        self.start_with(Some(stop))
+    }
+
+    fn start_with(&mut self, stop: Option<&Stop>) -> Result<(), Error> {
+        self.recover(stop)?;
         self.check_refusal()?;
         self.read_clock();
         self.report_free_space();
@@ -329,6 +345,7 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
         or_never(self.machine.poll_timeout().map(|timeout| timeout.at))
             .min(or_never(self.lingering.sweep_at()))
             .min(or_never(self.resumes_at()))
+            .min(or_never(self.batcher.retry_at()))
     }
 
     /// Returns the changes since the last call, in order; `None` if there are none, as after most
@@ -416,6 +433,9 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
             .sweep(&mut self.system, self.now, &mut self.buffer[..READ_SIZE]);
         self.resume_listeners();
         self.report_remotes();
+        if self.batcher.retry_at().is_some_and(|at| at <= self.now) {
+            self.report_store();
+        }
         let Some(timeout) = self
             .machine
             .poll_timeout()

@@ -148,6 +148,13 @@ impl fmt::Display for DiskError {
 }
 
 impl DiskError {
+    /// Returns whether the disk, or the user's quota on it, is full.
+    #[must_use]
+    pub fn is_out_of_space(&self) -> bool {
+        use io::ErrorKind::{QuotaExceeded, StorageFull};
+        matches!(self.cause.kind(), StorageFull | QuotaExceeded)
+    }
+
     /// Creates the error of an operation, as in "write to", on the file at `path`.
     #[must_use]
     pub const fn new(operation: &'static str, path: PathBuf, cause: io::Error) -> Self {

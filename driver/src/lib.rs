@@ -80,7 +80,7 @@ mod token;
 
 pub use addresses::Addresses;
 pub use clock::Clock;
-pub use directory::Directory;
+pub use directory::{Directory, prepare_directory};
 pub use driver::{Change, Driver, Outcome, Progress, ReadMode};
 pub use error::DiskError;
 pub use error::Error;

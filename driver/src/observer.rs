@@ -15,6 +15,9 @@ pub trait Observer<M: Machine> {
     /// four times a second.
     fn inspect(&mut self, now: Instant, machine: &M);
 
+    /// Handles the news that writes have begun to wait for disk space, or have resumed.
+    fn handle_disk_full(&mut self, _is_full: bool) {}
+
     /// Returns whether an event has made the next inspection urgent.
     fn awaits_inspection(&self) -> bool {
         false

@@ -1,9 +1,11 @@
 //! Requests for an orderly shutdown.
 
+use rustix::net::{RecvFlags, recv};
 use std::io::{self, Write};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The runtime's end of a channel for shutdown requests. Its descriptor becomes readable once a
 /// stop is requested, and stays readable.
@@ -58,6 +60,13 @@ impl Stop {
     #[must_use]
     pub fn source(&self) -> &Arc<UnixStream> {
         &self.receiver
+    }
+
+    /// Pauses between two attempts on a full disk. Returns whether a stop was requested.
+    pub(crate) fn pause(&self) -> bool {
+        std::thread::sleep(Duration::from_millis(200));
+        let peek = RecvFlags::PEEK | RecvFlags::DONTWAIT;
+        recv(&*self.receiver, &mut [0; 1], peek).is_ok()
     }
 }
 

@@ -31,14 +31,15 @@ pub struct Files<D = Directory> {
 }
 
 impl<D: Disk<Error = DiskError>> Files<D> {
-    /// Passes the contents of the disk to `report`. `path` is for errors.
+    /// Passes the contents of the disk to `report`. `path` is for errors, and `wait` for a full disk.
     pub(crate) fn open(
         disk: D,
         path: PathBuf,
         volumes: &'static [Volume],
         report: &mut dyn FnMut(Recovered<'_>),
+        wait: &mut dyn FnMut() -> bool,
     ) -> Result<Self, Error> {
-        match Store::open(disk, volumes, report) {
+        match Store::open_patiently(disk, volumes, report, wait) {
             Ok(store) => Ok(Self {
                 free_space: store
                     .free_space()
@@ -50,7 +51,8 @@ impl<D: Disk<Error = DiskError>> Files<D> {
         }
     }
 
-    /// Makes a batch durable. Blocks until that is done.
+    /// Makes a batch durable. Blocks until that is done, or the disk is out of space. In both cases,
+    /// pass the batch to [`Driver::stored`](crate::Driver::stored).
     ///
     /// # Errors
     /// [`Error::Storage`], with the file and the system's error. The run must end: the contents of

@@ -24,7 +24,7 @@ pub(crate) fn run<M: Machine, O: Observer<M>>(
 ) -> Result<Outcome, Error> {
     // `new`, `start` and `finish` may block, so they are called outside the task.
     let mut driver = Driver::new(machine, addresses, observer, ReadMode::Ready)?;
-    driver.start()?;
+    driver.start_patiently(stop)?;
     let tokio = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()

@@ -42,8 +42,9 @@ pub type Dropped = Vec<(RemoteId, Vec<u8>)>;
 /// earlier record in another is lost. Where the order matters, store the second record only after
 /// the first has been reported as durable.
 ///
-/// A failed write or sync is not reported to the machine: the driver ends the run with an error and
-/// never retries. After a failed sync the contents of the disk are unknown, and the next sync may
+/// To the machine, a full disk looks like one that hangs. Other failed writes, and failed syncs, are
+/// not reported to it: the driver ends the run with an error and never retries.
+/// After a failed sync the contents of the disk are unknown, and the next sync may
 /// succeed without writing the data (Rebello et al., "Can Applications Recover from fsync
 /// Failures?", USENIX ATC 2020).
 ///
@@ -280,6 +281,9 @@ pub trait Machine {
     ///
     /// To free their space, a driver may replace any of them with a
     /// [`LOG_BARRIER`](crate::LOG_BARRIER), which is then recovered in its place.
+    ///
+    /// An unsaved snapshot may be abandoned too. A driver that reports the free space stops writing
+    /// it, and looks for a later one without being told.
     fn take_abandoned(&mut self) -> Abandoned {
         Abandoned::new()
     }

@@ -48,7 +48,7 @@ impl fmt::Display for VolumeId {
 /// [`Machine::take_abandoned`](crate::Machine::take_abandoned).
 pub type Abandoned = Vec<(VolumeId, u64)>;
 
-/// The maximum size of a record in bytes. A driver may treat a longer one like a full disk.
+/// The maximum size of a record in bytes. A driver may treat a longer one like a failed write.
 pub const RECORD_MAX: usize = 256 << 20;
 
 /// A special log record that forces discarded records to be removed from the disk, where they could

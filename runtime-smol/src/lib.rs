@@ -152,7 +152,7 @@ async fn serve<'a, M: Machine, O: Observer<M>>(
 ) -> Result<Outcome, Error> {
     let mut reactor = Reactor::new(driver, stop)?;
     let mut alarm = Alarm::new(driver.clock());
-    driver.start()?;
+    driver.start_patiently(stop)?;
     let mut commits = driver.take_files().map(Commits::new).transpose()?;
     if let Some(commits) = &commits {
         reactor.add_commits(commits.source())?;

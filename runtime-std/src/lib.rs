@@ -77,5 +77,5 @@ where
 {
     let driver = Driver::new(machine, addresses, observer, ReadMode::Blocking)?;
     let runtime = Runtime::new(driver, stop)?;
-    std::thread::scope(|scope| runtime.run(scope))
+    std::thread::scope(|scope| runtime.run(scope, stop))
 }

@@ -176,9 +176,10 @@ where
     pub(crate) fn run<'scope>(
         &'scope self,
         scope: &'scope Scope<'scope, '_>,
+        stop: &Stop,
     ) -> Result<Outcome, Error> {
         let mut state = self.state.lock();
-        state.driver.start()?;
+        state.driver.start_patiently(stop)?;
         state.files = state.driver.take_files();
         if state.files.is_some() {
             std::thread::Builder::new()

@@ -72,6 +72,9 @@ struct Image {
     full: bool,
     /// How many bytes the files may have together, if that is limited.
     capacity: Option<u64>,
+    has_overflowed: bool,
+    /// Whether a store is told that a lack of space is an error like any other.
+    hides_lack_of_space: bool,
     /// How much longer each commit takes.
     slow: Duration,
     /// Whether the disk hangs, so that no commit completes.
@@ -334,7 +337,8 @@ impl SimDisk {
         image.durable.clone_from(&image.names);
     }
 
-    /// Sets whether the disk is full. While it is, writes fail partway through.
+    /// Sets whether the disk is full. While it is, writes that lengthen a file fail partway
+    /// through, and the free space does not show it, as with a quota.
     pub(crate) fn set_full(&self, full: bool) {
         self.0.borrow_mut().full = full;
     }
@@ -345,6 +349,17 @@ impl SimDisk {
     pub fn set_free_space(&self, bytes: u64) {
         let mut image = self.0.borrow_mut();
         image.capacity = Some(image.used().saturating_add(bytes));
+    }
+
+    /// Returns whether a write has ever exceeded the [capacity](Self::set_free_space).
+    #[must_use]
+    pub fn has_overflowed(&self) -> bool {
+        self.0.borrow().has_overflowed
+    }
+
+    /// Injects a bug: the store takes a lack of space for a failure of the disk.
+    pub fn hide_lack_of_space(&self) {
+        self.0.borrow_mut().hides_lack_of_space = true;
     }
 
     /// Sets whether the next sync of a file fails.
@@ -427,9 +442,10 @@ impl Disk for SimDisk {
             });
             image.change(NameChange::Link(name.to_owned(), file));
         }
+        let grows = offset + bytes.len() as u64 > image.file(name)?.bytes.len() as u64;
         let mut failure = match image.call() {
             Err(dead) => Some(dead),
-            Ok(()) => image.full.then_some(DiskError::Full),
+            Ok(()) => (image.full && grows).then_some(DiskError::Full),
         };
         let mut bytes = bytes;
         if failure.is_some() {
@@ -445,8 +461,10 @@ impl Disk for SimDisk {
             if fitting < bytes.len() {
                 bytes = &bytes[..fitting];
                 failure = failure.or(Some(DiskError::Full));
+                image.has_overflowed = true;
             }
         }
+        let file = image.file(name)?;
         write(&mut file.bytes, offset, bytes);
         file.changes.push(ByteChange(offset, bytes.to_vec()));
         failure.map_or(Ok(()), Err)
@@ -493,6 +511,10 @@ impl Disk for SimDisk {
             change.apply(&mut image.durable);
         }
         Ok(())
+    }
+
+    fn is_out_of_space(&self, error: &DiskError) -> bool {
+        *error == DiskError::Full && !self.0.borrow().hides_lack_of_space
     }
 
     fn free_space(&mut self) -> Option<u64> {

@@ -288,25 +288,35 @@ fn a_slow_disk_commits_larger_batches() {
 
 #[test]
 fn a_disk_error_ends_the_incarnation_and_is_traced() {
-    for (fault, reason) in [
-        (DiskFault::FailSync, "disk-failed: the sync failed"),
-        (
-            DiskFault::Full(true),
-            "disk-failed: there is no space left on the disk",
-        ),
-    ] {
+    let mut plan = steady();
+    plan.push(at(50_000), Change::Disk(Host(0), DiskFault::FailSync));
+    plan.push(at(200_000), Change::Start(Host(0)));
+    let text = traced(&plan);
+    assert!(text.contains("disk-failed: the sync failed"), "{text}");
+    assert!(
+        text.contains(" failed: ended because its disk failed"),
+        "{text}"
+    );
+    let after = text.split(" failed: ").nth(1).unwrap();
+    assert!(after.contains(" recovered: volume 1 record "), "{after}");
+}
+
+#[test]
+fn a_full_disk_only_delays_additions() {
+    for seed in 0..seeds(100) {
         let mut plan = steady();
-        plan.push(at(50_000), Change::Disk(Host(0), fault));
-        plan.push(at(60_000), Change::Disk(Host(0), DiskFault::Full(false)));
-        plan.push(at(200_000), Change::Start(Host(0)));
-        let text = traced(&plan);
-        assert!(text.contains(reason), "{text}");
-        assert!(
-            text.contains(" failed: ended because its disk failed"),
-            "{text}"
+        plan.seed = seed;
+        plan.phases.end = at(3 * SECOND);
+        // Some disks are full from the start.
+        let begin = Choice::seed(seed).below(60_000).saturating_sub(10_000);
+        plan.push(at(begin), Change::Disk(Host(0), DiskFault::Full(true)));
+        plan.push(
+            at(SECOND / 2),
+            Change::Disk(Host(0), DiskFault::Full(false)),
         );
-        let after = text.split(" failed: ").nth(1).unwrap();
-        assert!(after.contains(" recovered: volume 1 record "), "{after}");
+        let outcome = checked(&counters(seed), &plan);
+        assert_eq!(outcome.violation, None, "seed {seed}");
+        assert_eq!(outcome.observer.seen.acknowledged, 100, "seed {seed}");
     }
 }
 

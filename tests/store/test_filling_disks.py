@@ -90,9 +90,6 @@ class Drills:
     def status(self, server):
         return json.loads(self.grid.run("status", "--json").stdout)["servers"][server]
 
-    def await_snapshots(self, state):
-        """Agents need no wait, since they abandon a checkpoint that no longer fits."""
-
     def test_filling_deleting_and_refilling_stops_no_server(self):
         self.start(*[40 * MIB] * 3)
         for _ in range(10):
@@ -122,7 +119,6 @@ class Drills:
         self.start(100 * MIB)
         client = self.clients[0]
         client.add(19 * MIB // SIZE)
-        self.await_snapshots(19 * MIB)
         self.grid.disks.leave_free(12 * MIB)
         until(lambda: client.add(1), "the refusal")
         client.delete_most()
@@ -154,10 +150,21 @@ class Drills:
 
 
 class StandaloneStore(Drills, unittest.TestCase):
-    def await_snapshots(self, state):
-        """The store finishes a snapshot that it has begun, and the next is due once the state has doubled."""
-        folder = self.grid.disks.paths[0]
-        until(lambda: any(file.stat().st_size > state / 2 for file in folder.glob("state/*/*.snapshot")), "the snapshot")
+    def test_a_snapshot_that_no_longer_fits_holds_up_no_delete(self):
+        self.start(100 * MIB)
+        client, folder = self.clients[0], self.grid.disks.paths[0]
+        # Snapshots begin at about 4, 8 and 16 MiB.
+        client.add(14 * MIB // SIZE)
+        until(lambda: any(file.stat().st_size > 6 * MIB for file in folder.glob("state/*/*.snapshot")), "the snapshot")
+        while not any(folder.glob("state/*/*.snapshot.new")):
+            self.assertEqual(client.add(1), 0)
+        self.grid.disks.leave_free(8 * MIB)
+        client.delete_most()
+        until(lambda: not client.add(1), "writes resume")
+        self.grid.kill(0)
+        self.grid.launch_all()
+        client.link = Client(self, self.grid, 0).link
+        client.check()
 
 
 class Agent(Drills, unittest.TestCase):

@@ -9,7 +9,7 @@ use crate::hints::ServerInfo;
 use crate::liveness::{HANG_TIMEOUT, Liveness, Monitored};
 use crate::logging::{self, Verbosity};
 use crate::metrics::{self, Metrics, Resources};
-use crate::observer::Reporter;
+use crate::observer::{Reporter, log_disk_full};
 use crate::process::{self, CRASHED, Runtime, UNFINISHED};
 use crate::reload;
 use crate::serve::Serve;
@@ -22,6 +22,7 @@ use crate::tls::ServerTls;
 use crate::watchdog;
 use chatroom_core::{LINKS, MASTERS, Node, Protocol, Times};
 use chatroom_driver::{Addresses, Error, Outcome, Remotes};
+use chatroom_machine::Machine;
 use prometheus_client::collector::Collector;
 use std::fmt::Display;
 use std::io::ErrorKind;
@@ -127,6 +128,14 @@ impl Serve {
         }
         for warning in service.warnings {
             tracing::warn!(server = site.id, "{warning}");
+        }
+        if let Some(path) = addresses
+            .state
+            .as_ref()
+            .filter(|_| !server.volumes().is_empty())
+        {
+            chatroom_driver::prepare_directory(path, &stop, || log_disk_full(site.id, true))
+                .map_err(|error| process::failure(&error))?;
         }
         let liveness = Liveness::new(times.patience(HANG_TIMEOUT));
         let watchdog =

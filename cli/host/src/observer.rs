@@ -212,6 +212,17 @@ fn kind(event: &NodeEvent<TextEvent>) -> Kind {
     }
 }
 
+pub(crate) fn log_disk_full(server: u32, is_full: bool) {
+    if is_full {
+        tracing::warn!(
+            server,
+            "No space left on the disk or in its quota: nothing is stored until some is freed"
+        );
+    } else {
+        tracing::info!(server, "the disk has space again");
+    }
+}
+
 impl<'a> Observer<Monitored<Secured<AnyServer<'a>>>> for Reporter {
     fn handle_event(&mut self, now: Instant, event: &NodeEvent<TextEvent>) {
         self.now = now;
@@ -270,6 +281,10 @@ impl<'a> Observer<Monitored<Secured<AnyServer<'a>>>> for Reporter {
                 }
             }
         }
+    }
+
+    fn handle_disk_full(&mut self, is_full: bool) {
+        log_disk_full(self.server_info.id, is_full);
     }
 
     fn awaits_inspection(&self) -> bool {

@@ -3,15 +3,15 @@
 
 use super::connections::ignore_stale;
 use super::{Change, Driver, Observer};
-use crate::System;
 use crate::error::Error;
 use crate::storage::Files;
+use crate::{Stop, System};
 use chatroom_machine::Machine;
 use chatroom_storage::{Batch, Recovered};
 
 impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
     /// Passes the contents of the machine's storage volumes to the machine.
-    pub(super) fn recover(&mut self) -> Result<(), Error> {
+    pub(super) fn recover(&mut self, stop: Option<&Stop>) -> Result<(), Error> {
         let Some(disk) = self.disk.take() else {
             return Ok(());
         };
@@ -33,6 +33,12 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
                     batcher.set_next(volume, next);
                     machine.handle_recovery_done(now, volume, next);
                 }
+            },
+            &mut || {
+                if !std::mem::replace(&mut self.is_disk_full, true) {
+                    self.observer.handle_disk_full(true);
+                }
+                stop.is_some_and(|stop| !stop.pause())
             },
         )?;
         self.free_space.clone_from(&files.free_space);
@@ -64,9 +70,14 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
         self.batcher.take(&self.machine)
     }
 
-    /// Tells the machine that a batch is durable. The next one may be available immediately.
+    /// Tells the machine that a batch is durable. The next one may be available immediately. A batch
+    /// that has found no space is kept instead, and offered again later.
     pub fn stored(&mut self, batch: Batch) {
         self.read_clock();
+        if self.is_disk_full != batch.is_stalled() {
+            self.is_disk_full = batch.is_stalled();
+            self.observer.handle_disk_full(self.is_disk_full);
+        }
         let stored = self.batcher.finish(batch);
         if self.outcome.is_some() {
             return;

@@ -446,41 +446,30 @@ pub fn shortened_volume_is_reported<R: Runtime>() {
     assert!(state.path().join(extents).exists());
 }
 
-/// Sends additions until there is no space left, and returns the server's error output. Everything
-/// acknowledged must be found once there is space again.
-fn fill_disk<R: Runtime>(state: &Path, driver: &str, make_room: impl FnOnce()) -> String {
-    let server = ServerProcess::new(state, driver);
+#[allow(missing_docs)]
+pub fn file_size_limit_loses_no_acknowledged_record<R: Runtime>() {
+    serve_if_child::<R>();
+    let folder = tempdir().unwrap();
+    let state = folder.path();
+    let server = ServerProcess::new(state, "trap '' XFSZ; ulimit -f 200;");
     let mut ledger = Ledger::default();
     ledger.add_until(server.host, 1_000_000);
     let output = server.error_output();
     assert!(ledger.acknowledged.len() >= 500, "{output}");
     assert!(ledger.acknowledged.len() < ledger.sent.len());
-    make_room();
     let server = RunningServer::new::<R>(state, config());
     ledger.check(&Client::new(server.host, 0).ids());
     ledger.add_until(server.host, 100);
     server.stop();
-    output
-}
-
-#[allow(missing_docs)]
-pub fn file_size_limit_loses_no_acknowledged_record<R: Runtime>() {
-    serve_if_child::<R>();
-    let state = tempdir().unwrap();
-    let output = fill_disk::<R>(state.path(), "trap '' XFSZ; ulimit -f 200;", || {});
     assert!(output.contains("cannot write to"), "{output}");
-    assert!(
-        output.contains(&*state.path().to_string_lossy()),
-        "{output}"
-    );
+    assert!(output.contains(&*state.to_string_lossy()), "{output}");
     assert!(output.contains("File too large"), "{output}");
 }
 
-/// A full file system loses no acknowledged record. Skipped if this process may not mount a file
-/// system.
+/// A server on a full file system waits for space, and loses no acknowledged record. Skipped if this
+/// process may not mount a file system.
 #[allow(missing_docs)]
 pub fn full_file_system_loses_no_acknowledged_record<R: Runtime>() {
-    serve_if_child::<R>();
     let state = tempdir().unwrap();
     let mount = |options: &str| {
         let mut command = Command::new("mount");
@@ -495,12 +484,35 @@ pub fn full_file_system_loses_no_acknowledged_record<R: Runtime>() {
         return;
     }
     let _unmount = Unmount(state.path());
-    let output = fill_disk::<R>(state.path(), "", || assert!(mount("remount,size=4m")));
-    assert!(output.contains("No space left on device"), "{output}");
-    assert!(
-        output.contains(&*state.path().to_string_lossy()),
-        "{output}"
-    );
+    let mut ledger = Ledger::default();
+    let fill = |ledger: &mut Ledger| {
+        let server = RunningServer::new::<R>(state.path(), config());
+        let mut client = ledger.connect(server.host);
+        let patience = Some(Duration::from_millis(1_500));
+        client.reader.get_ref().set_read_timeout(patience).unwrap();
+        ledger.add_through(&mut client, 1_000_000);
+        assert!(ledger.acknowledged.len() < ledger.sent.len());
+        (server, client)
+    };
+    let (server, _) = fill(&mut ledger);
+    assert!(ledger.acknowledged.len() >= 500);
+    server.stopper.request();
+    server.outcome().unwrap();
+
+    let (server, mut client) = fill(&mut ledger);
+    assert!(mount("remount,size=4m"));
+    client
+        .reader
+        .get_ref()
+        .set_read_timeout(Some(LONG))
+        .unwrap();
+    while ledger.acknowledged.last() < ledger.sent.last() {
+        ledger.acknowledged.insert(client.acknowledged().unwrap());
+    }
+    server.stop();
+    let server = RunningServer::new::<R>(state.path(), config());
+    ledger.check(&Client::new(server.host, 0).ids());
+    server.stop();
 }
 
 struct Unmount<'a>(&'a Path);

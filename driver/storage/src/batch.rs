@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 use chatroom_machine::{
     Abandoned, Duration, Instant, LOG_BARRIER, Machine, Volume, VolumeId, VolumeKind,
 };
+use core::cell::Cell;
 
 /// The size in bytes at which a batch stops taking further records of a log.
 const BATCH_SIZE: usize = 4 << 20;
@@ -15,6 +16,9 @@ const SMALL: usize = 4 << 10;
 
 /// How often the store looks for lost files, and measures the free space while nothing is stored.
 const MEASURE_INTERVAL: Duration = Duration::from_millis(1_000);
+
+/// How long a batch that found no space waits for its next attempt.
+const STALL_PAUSE: Duration = Duration::from_millis(100);
 
 /// The size of a snapshot chunk in blocks: half a MiB, so that log records never wait long behind a
 /// snapshot.
@@ -29,6 +33,7 @@ pub struct Batch {
     pub(crate) abandoned: Abandoned,
     /// Whether the commit first checks that no file is lost.
     pub(crate) checks_files: bool,
+    pub(crate) is_stalled: Cell<bool>,
 }
 
 /// The part of a batch for one storage volume.
@@ -47,6 +52,8 @@ pub(crate) struct Part {
     pub(crate) discard: Option<u64>,
     /// Whether the first record is a [`LOG_BARRIER`]. No other one is.
     pub(crate) has_barrier: bool,
+    /// Whether the commit had no space for the chunk, and has removed the earlier ones.
+    pub(crate) is_dropped: Cell<bool>,
 }
 
 /// Describes one chunk of a snapshot that is too large for a single batch.
@@ -86,6 +93,12 @@ impl Batch {
         self.bytes() <= SMALL
     }
 
+    /// Returns whether the last commit of this batch has stopped halfway for lack of space.
+    #[must_use]
+    pub fn is_stalled(&self) -> bool {
+        self.is_stalled.get()
+    }
+
     /// Makes this the batch that a driver would have taken if it had stopped earlier. `keep` gets each
     /// volume and its number of records, and returns how many remain. This is for simulating a crash:
     /// the batch must not be [finished](Batcher::finish).
@@ -109,7 +122,10 @@ impl Batch {
 
     /// Returns the number of the first record, and how many there are, for each volume.
     pub fn records(&self) -> impl Iterator<Item = (VolumeId, u64, usize)> {
-        let parts = self.parts.iter().filter(|part| part.count > 0);
+        let parts = self
+            .parts
+            .iter()
+            .filter(|part| part.count > 0 && !part.is_dropped.get());
         parts.map(|part| (part.volume, part.first, part.count))
     }
 }
@@ -133,6 +149,12 @@ pub struct Batcher {
     /// Whether the next batch checks for lost files, and when to ask for that again.
     checks_files: bool,
     check_files_at: Instant,
+    /// The batch that waits for space. No other is taken meanwhile.
+    stalled: Option<Batch>,
+    /// When to try again what has found no space: that batch, or else a snapshot.
+    retry_at: Option<Instant>,
+    /// The time of the last upkeep.
+    now: Instant,
 }
 
 #[derive(Debug)]
@@ -142,13 +164,17 @@ struct VolumeState {
     unsaved: bool,
     discard: Option<u64>,
     writing: Option<SnapshotProgress>,
+    /// The snapshots below this number are abandoned.
+    wanted_from: u64,
+    /// Whether the snapshot has to begin again once there may be space.
+    is_dropped: bool,
     /// The buffer of the previous batch, for reuse.
     buffer: Vec<u8>,
 }
 
 impl VolumeState {
     const fn is_due(&self) -> bool {
-        self.unsaved || self.discard.is_some()
+        self.unsaved && !self.is_dropped || self.discard.is_some()
     }
 }
 
@@ -162,6 +188,8 @@ impl Batcher {
             unsaved: false,
             discard: None,
             writing: None,
+            wanted_from: 0,
+            is_dropped: false,
             buffer: Vec::new(),
         };
         Self {
@@ -174,6 +202,9 @@ impl Batcher {
             needs_upkeep: false,
             checks_files: false,
             check_files_at: Instant::ZERO,
+            stalled: None,
+            retry_at: None,
+            now: Instant::ZERO,
         }
     }
 
@@ -233,6 +264,12 @@ impl Batcher {
     /// ago, provided that free space was reported. Once a second, it also has the next batch check
     /// for [lost](crate::Disk::is_lost) files. Call this after draining the machine.
     pub fn plan_upkeep<M: Machine + ?Sized>(&mut self, machine: &mut M, now: Instant) {
+        self.now = now;
+        if self.retry_at.take_if(|at| *at <= now).is_some() {
+            for state in &mut self.volumes {
+                state.is_dropped = false;
+            }
+        }
         if self.check_files_at <= now {
             self.checks_files = true;
             self.check_files_at = now + MEASURE_INTERVAL;
@@ -242,12 +279,42 @@ impl Batcher {
         {
             self.abandoned.append(&mut machine.take_abandoned());
             self.needs_upkeep |= measure_at <= now || !self.abandoned.is_empty();
+            self.skip_abandoned_snapshots(machine);
         }
+    }
+
+    /// Stops writing abandoned snapshots, and looks for later ones, which the machine does not
+    /// announce while it has unsaved ones.
+    fn skip_abandoned_snapshots<M: Machine + ?Sized>(&mut self, machine: &M) {
+        for &(volume, number) in &self.abandoned {
+            if let Some(state) = self.volumes.get_mut(volume.index())
+                && state.volume.kind == VolumeKind::Snapshot
+            {
+                state.wanted_from = number + 1;
+                state.writing = None;
+            }
+        }
+        for (id, state) in (0..=255).map(VolumeId).zip(&mut self.volumes) {
+            if state.wanted_from > state.next {
+                let skipped = (state.wanted_from - state.next) as usize;
+                state.unsaved = machine.unsaved(id, skipped).is_some();
+            }
+        }
+    }
+
+    /// Returns when to call [`plan_upkeep`](Self::plan_upkeep) at the latest, if something waits
+    /// for space.
+    #[must_use]
+    pub const fn retry_at(&self) -> Option<Instant> {
+        self.retry_at
     }
 
     /// Returns whether [`take`](Batcher::take) may return a batch.
     #[must_use]
     pub fn is_ready(&self) -> bool {
+        if self.stalled.is_some() {
+            return self.retry_at.is_none();
+        }
         !self.busy && (self.needs_upkeep || self.volumes.iter().any(VolumeState::is_due))
     }
 
@@ -257,12 +324,15 @@ impl Batcher {
         if !self.is_ready() {
             return None;
         }
+        if self.stalled.is_some() {
+            return self.stalled.take();
+        }
         let parts = core::mem::take(&mut self.parts);
         let abandoned = core::mem::take(&mut self.abandoned);
         let mut batch = Batch {
             parts,
             abandoned,
-            checks_files: false,
+            ..Batch::default()
         };
         let volumes = (0..).map(VolumeId).zip(&mut self.volumes);
         for (id, state) in volumes.filter(|(_, state)| state.is_due()) {
@@ -275,6 +345,7 @@ impl Batcher {
                 chunk: None,
                 discard: state.discard.take(),
                 has_barrier: false,
+                is_dropped: Cell::new(false),
             };
             if state.unsaved {
                 match state.volume.kind {
@@ -297,12 +368,25 @@ impl Batcher {
         self.busy.then_some(batch)
     }
 
-    /// Ends a batch that was made durable. Returns how many records of each volume to report with
+    /// Ends the commit of a batch. Returns how many records of each volume to report with
     /// [`Machine::handle_stored`]; call [`recheck`](Batcher::recheck) after each report.
     pub fn finish(&mut self, mut batch: Batch) -> Vec<(VolumeId, usize)> {
+        if batch.is_stalled() {
+            self.stalled = Some(batch);
+            self.retry_at = Some(self.now + STALL_PAUSE);
+            return Vec::new();
+        }
         self.busy = false;
         let mut stored = Vec::with_capacity(batch.parts.len());
         for mut part in batch.parts.drain(..) {
+            if part.is_dropped.get() {
+                let state = &mut self.volumes[part.volume.index()];
+                state.writing = None;
+                state.unsaved = true;
+                state.is_dropped = true;
+                self.retry_at = Some(self.now + MEASURE_INTERVAL);
+                continue;
+            }
             if part.count > 0 {
                 stored.push((part.volume, part.count));
             }
@@ -423,6 +507,7 @@ mod tests {
                 chunk: None,
                 discard: None,
                 has_barrier: false,
+                is_dropped: Cell::new(false),
             });
             Batch {
                 parts: parts.into(),

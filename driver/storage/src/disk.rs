@@ -6,7 +6,8 @@ use alloc::vec::Vec;
 
 /// A flat directory of files: a real one, or a simulated one that loses what was not synced.
 ///
-/// Calls may block. After a call fails, the store makes no more.
+/// Calls may block. After a call fails, the store makes no more, unless the disk was
+/// [out of space](Disk::is_out_of_space).
 pub trait Disk {
     /// The error of a failed call.
     type Error;
@@ -56,6 +57,13 @@ pub trait Disk {
     /// If the sync failed.
     fn sync_names(&mut self) -> Result<(), Self::Error>;
 
+    /// Returns whether a write, a rename or a removal failed only because the disk or a quota is
+    /// full. The store then repeats it later. Returns `false`, the default, if that is unknown.
+    fn is_out_of_space(&self, error: &Self::Error) -> bool {
+        let _ = error;
+        false
+    }
+
     /// Returns how many more bytes can be written, or `None`, the default, if that is unknown.
     fn free_space(&mut self) -> Option<u64> {
         None
@@ -98,6 +106,10 @@ impl<D: Disk + ?Sized> Disk for Box<D> {
 
     fn sync_names(&mut self) -> Result<(), D::Error> {
         (**self).sync_names()
+    }
+
+    fn is_out_of_space(&self, error: &D::Error) -> bool {
+        (**self).is_out_of_space(error)
     }
 
     fn free_space(&mut self) -> Option<u64> {

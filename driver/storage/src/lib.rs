@@ -24,6 +24,12 @@
 //! copy that has a barrier in place of each. A disk that is nearly full keeps no spare files,
 //! and has smaller segments.
 //!
+//! # A full disk
+//!
+//! If a write fails for lack of space, the store removes the files that it can spare, among them
+//! an unfinished snapshot, which begins again later. If that is not enough, the batch
+//! [stalls](Batch::is_stalled), and the [`Batcher`] offers it again until it is durable.
+//!
 //! # The format, version 3
 //!
 //! A file consists of blocks of 512 bytes. Integers are little-endian. `crc` is CRC-32C
@@ -95,6 +101,7 @@ mod disk;
 mod error;
 mod extent;
 mod format;
+mod patient;
 mod preallocation;
 mod spares;
 mod store;

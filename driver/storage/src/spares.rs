@@ -8,6 +8,7 @@
 //! from a new file. Until then it has a temporary name, which every release deletes at startup.
 
 use crate::disk::Disk;
+use crate::patient::PatientDisk;
 use alloc::collections::VecDeque;
 use alloc::string::String;
 use alloc::vec;
@@ -68,7 +69,10 @@ impl Spares {
     }
 
     /// Removes the files that still hold records.
-    pub(crate) fn remove_unerased<D: Disk>(&mut self, disk: &mut D) -> Result<(), D::Error> {
+    pub(crate) fn remove_unerased<D: Disk>(
+        &mut self,
+        disk: &mut PatientDisk<D>,
+    ) -> Result<(), D::Error> {
         for spare in self.files.iter().filter(|spare| !spare.is_erased()) {
             disk.remove(&spare.name)?;
         }
@@ -76,7 +80,10 @@ impl Spares {
         Ok(())
     }
 
-    pub(crate) fn remove_all<D: Disk>(&mut self, disk: &mut D) -> Result<(), D::Error> {
+    pub(crate) fn remove_all<D: Disk>(
+        &mut self,
+        disk: &mut PatientDisk<D>,
+    ) -> Result<(), D::Error> {
         self.files
             .drain(..)
             .try_for_each(|spare| disk.remove(&spare.name))
@@ -96,7 +103,11 @@ impl Spares {
     /// Zeroes the next chunk of a spare file. The renames of all spares must be durable first, or a
     /// crash could bring back a segment under its old name with its records erased.
     #[cold]
-    pub(crate) fn erase<D: Disk>(&mut self, disk: &mut D, chunk: u64) -> Result<(), D::Error> {
+    pub(crate) fn erase<D: Disk>(
+        &mut self,
+        disk: &mut PatientDisk<D>,
+        chunk: u64,
+    ) -> Result<(), D::Error> {
         self.due = 0;
         if let Some(spare) = self.files.iter_mut().find(|spare| !spare.is_erased()) {
             let chunk = chunk.min(spare.length - spare.erased);

@@ -25,6 +25,7 @@ use crate::format::{
     BLOCK_PAYLOAD, BLOCK_SIZE, Damage, Header, NAME_MAX, Scan, encode_batch, encode_blocks,
     encode_header,
 };
+use crate::patient::PatientDisk;
 use crate::preallocation::Preallocation;
 use crate::spares::Spares;
 use alloc::collections::VecDeque;
@@ -72,7 +73,9 @@ pub enum Recovered<'a> {
 /// A machine's volumes on a disk.
 #[derive(Debug)]
 pub struct Store<D> {
-    disk: D,
+    disk: PatientDisk<D>,
+    /// Whether the calls that wait for space complete a batch, rather than the recovery.
+    is_committing: bool,
     volumes: &'static [Volume],
     /// The state of each volume, indexed by its id.
     logs: Vec<Log>,
@@ -169,9 +172,24 @@ impl<D: Disk> Store<D> {
         volumes: &'static [Volume],
         visit: &mut dyn FnMut(Recovered<'_>),
     ) -> Result<Self, Error<D::Error>> {
+        Self::open_patiently(disk, volumes, visit, &mut || false)
+    }
+
+    /// Like [`open`](Self::open), for file systems that need space even to overwrite a file. While
+    /// there is none, calls `wait`, which pauses and returns whether to try again.
+    ///
+    /// # Errors
+    /// As `open`.
+    pub fn open_patiently(
+        disk: D,
+        volumes: &'static [Volume],
+        visit: &mut dyn FnMut(Recovered<'_>),
+        wait: &mut dyn FnMut() -> bool,
+    ) -> Result<Self, Error<D::Error>> {
         check_volumes(volumes);
         let mut store = Self {
-            disk,
+            disk: PatientDisk::new(disk),
+            is_committing: false,
             volumes,
             logs: Vec::new(),
             segment: SEGMENT_SIZE,
@@ -182,7 +200,7 @@ impl<D: Disk> Store<D> {
             free_space: None,
             counts_as_free: 0,
         };
-        let mut names = store.disk.list().map_err(Error::Disk)?;
+        let mut names = store.disk.inner.list().map_err(Error::Disk)?;
         names.sort_unstable();
         let extents = extent::name(volumes);
         let known = match extents.as_ref().filter(|name| names.contains(name)) {
@@ -190,7 +208,7 @@ impl<D: Disk> Store<D> {
                 // Sync the extents file, so that a power failure cannot erase the evidence of lost
                 // records.
                 store.disk.sync(name).map_err(Error::Disk)?;
-                extent::decode(volumes, &store.disk.read(name).map_err(Error::Disk)?)
+                extent::decode(volumes, &store.disk.inner.read(name).map_err(Error::Disk)?)
             }
             None => alloc::vec![None; volumes.len()],
         };
@@ -203,13 +221,13 @@ impl<D: Disk> Store<D> {
                 && volumes.iter().any(|volume| is_file_of(volume, replaced))
                 && extents.as_ref() != Some(name)
             {
-                store.disk.remove(name).map_err(Error::Disk)?;
+                store.disk.inner.remove(name).map_err(Error::Disk)?;
             }
         }
         for ((id, volume), known) in (0..=255).map(VolumeId).zip(volumes).zip(known) {
             let known = known.unwrap_or_default();
             let log = match volume.kind {
-                VolumeKind::Log => store.open_log(id, volume, &names, known, visit)?,
+                VolumeKind::Log => store.open_log(id, volume, &names, known, visit, wait)?,
                 VolumeKind::Snapshot => {
                     let next = store.open_snapshot(id, volume, &names, known, visit)?;
                     Log {
@@ -225,12 +243,13 @@ impl<D: Disk> Store<D> {
             store.logs.push(log);
         }
         store.disk.sync_names().map_err(Error::Disk)?;
-        // Record the extents only now, when everything that was recovered is durable.
+        // Record the extents only now, when everything that was recovered is durable. If they
+        // have to wait for space, so does the first batch.
         store.write_extents(true)?;
         if extents.is_some_and(|name| !names.contains(&name)) {
             store.disk.sync_names().map_err(Error::Disk)?;
         }
-        store.free_space = store.disk.free_space();
+        store.free_space = store.disk.inner.free_space();
         Ok(store)
     }
 
@@ -243,15 +262,17 @@ impl<D: Disk> Store<D> {
 
     /// Returns the disk.
     pub fn disk(&mut self) -> &mut D {
-        &mut self.disk
+        &mut self.disk.inner
     }
 
     /// Returns how many bytes were free after the last commit, or after the recovery. `None` if
     /// the disk can't tell. This includes the files of discarded records, which the store removes
     /// before the disk is full, and an unfinished snapshot, which its machine counts as unsaved.
     #[must_use]
-    pub const fn free_space(&self) -> Option<u64> {
+    pub fn free_space(&self) -> Option<u64> {
         match self.free_space {
+            // A quota does not show in the free space.
+            Some(_) if self.disk.is_waiting() => Some(0),
             Some(free) => Some(free.saturating_add(self.counts_as_free)),
             None => None,
         }
@@ -259,7 +280,10 @@ impl<D: Disk> Store<D> {
 
     /// Returns how large a temporary copy may be. Half of the free space is left to other writers.
     fn room_for_copy(&mut self) -> u64 {
-        self.disk.free_space().map_or(u64::MAX, |free| free / 2)
+        self.disk
+            .inner
+            .free_space()
+            .map_or(u64::MAX, |free| free / 2)
     }
 
     fn is_nearly_full(&self) -> bool {
@@ -276,6 +300,7 @@ impl<D: Disk> Store<D> {
         names: &[String],
         known: Extent,
         visit: &mut dyn FnMut(Recovered<'_>),
+        wait: &mut dyn FnMut() -> bool,
     ) -> Result<Log, Error<D::Error>> {
         let mut log = Log::default();
         let files: Vec<(&String, u64)> = names
@@ -299,7 +324,7 @@ impl<D: Disk> Store<D> {
                 let file = (*name).clone();
                 return Err(Error::MissingRecords { file, from });
             }
-            let bytes = self.disk.read(name).map_err(Error::Disk)?;
+            let bytes = self.disk.inner.read(name).map_err(Error::Disk)?;
             if *first == known.segment && (bytes.len() as u64) < known.length {
                 return Err(Error::CutOff {
                     file: (*name).clone(),
@@ -317,7 +342,7 @@ impl<D: Disk> Store<D> {
                 // stored.
                 Err(Damage::TornHeader) if last && (at > 0 || *first == 0) => {
                     check_end(name, log.next, known)?;
-                    self.disk.remove(name).map_err(Error::Disk)?;
+                    self.disk.inner.remove(name).map_err(Error::Disk)?;
                     break;
                 }
                 Err(damage) => return Err(damaged(damage)),
@@ -350,10 +375,15 @@ impl<D: Disk> Store<D> {
                 let is_torn = scan.is_torn();
                 let mut bytes = bytes;
                 bytes[length..].fill(0);
-                if is_torn && bytes.len() as u64 <= self.room_for_copy() {
-                    self.replace(name, &bytes)?;
+                let copies = is_torn && bytes.len() as u64 <= self.room_for_copy();
+                if copies && let Some(copy) = self.try_copy(name, &bytes).map_err(Error::Disk)? {
+                    self.disk.inner.rename(&copy, name).map_err(Error::Disk)?;
                 } else {
-                    self.disk.write(name, 0, &bytes).map_err(Error::Disk)?;
+                    while let Err(error) = self.disk.inner.write(name, 0, &bytes) {
+                        if !self.disk.inner.is_out_of_space(&error) || !wait() {
+                            return Err(Error::Disk(error));
+                        }
+                    }
                     self.disk.sync(name).map_err(Error::Disk)?;
                 }
             }
@@ -361,11 +391,48 @@ impl<D: Disk> Store<D> {
         Ok(log)
     }
 
+    /// Durably writes the next contents of a file under another name, and returns that name.
+    /// Returns `None` if they do not fit.
+    #[cold]
+    fn try_copy(&mut self, name: &str, bytes: &[u8]) -> Result<Option<String>, D::Error> {
+        let new = format!("{name}{TEMP_SUFFIX}");
+        if !self.disk.try_write(&new, 0, bytes)? {
+            self.disk.remove_attempt(&new)?;
+            return Ok(None);
+        }
+        self.disk.sync(&new)?;
+        Ok(Some(new))
+    }
+
+    /// Removes all that the store can spare, after a write has found no space.
+    #[cold]
+    fn make_room(&mut self) -> Result<(), D::Error> {
+        self.spares.remove_all(&mut self.disk)?;
+        self.free_space = Some(0);
+        while let Some((name, length)) = self.unneeded.pop_front() {
+            self.retire(&name, length)?;
+        }
+        (0..self.logs.len()).try_for_each(|index| self.remove_unfinished(index))
+    }
+
+    /// Removes the chunks of a volume's next snapshot, if there are any.
+    #[cold]
+    fn remove_unfinished(&mut self, index: usize) -> Result<(), D::Error> {
+        if core::mem::take(&mut self.logs[index].unfinished) == 0 {
+            return Ok(());
+        }
+        let name = snapshot_name(&self.volumes[index]);
+        self.disk.remove_attempt(&format!("{name}{TEMP_SUFFIX}"))
+    }
+
     /// Replaces the contents of a file atomically. Durable once the directory is synced.
     #[cold]
     fn replace(&mut self, name: &str, bytes: &[u8]) -> Result<(), Error<D::Error>> {
         let new = format!("{name}{TEMP_SUFFIX}");
-        self.disk.write(&new, 0, bytes).map_err(Error::Disk)?;
+        if !self.disk.try_write(&new, 0, bytes).map_err(Error::Disk)? {
+            self.make_room().map_err(Error::Disk)?;
+            self.disk.write(&new, 0, bytes).map_err(Error::Disk)?;
+        }
         self.disk.sync(&new).map_err(Error::Disk)?;
         self.disk.rename(&new, name).map_err(Error::Disk)
     }
@@ -389,7 +456,7 @@ impl<D: Disk> Store<D> {
                 }),
             };
         }
-        let bytes = self.disk.read(&name).map_err(Error::Disk)?;
+        let bytes = self.disk.inner.read(&name).map_err(Error::Disk)?;
         let damaged = |damage| Error::Damaged {
             file: name.clone(),
             damage,
@@ -439,32 +506,48 @@ impl<D: Disk> Store<D> {
     }
 
     /// Makes a batch durable, then removes or recycles a discarded segment, if there is one. After a
-    /// return without an error, all of the batch's records survive a power failure.
+    /// return without an error, the records that [`Batcher::finish`](crate::Batcher::finish) reports
+    /// survive a power failure. If the batch [has stalled](Batch::is_stalled), the next call must be
+    /// for the same batch.
     ///
     /// # Errors
     /// If the disk failed, or a file is [lost](Disk::is_lost). The store must then not be used any
     /// more; only opening it again shows what is durable.
     pub fn commit(&mut self, batch: &Batch) -> Result<(), Error<D::Error>> {
-        if batch.checks_files {
-            self.check_files()?;
+        self.disk.resume().map_err(Error::Disk)?;
+        if !self.is_committing && !self.disk.is_waiting() {
+            self.is_committing = true;
+            self.begin_commit(batch)?;
         }
-        for &(volume, number) in &batch.abandoned {
-            if let Some(log) = self.logs.get_mut(volume.index()) {
-                log.abandoned.insert(number);
-            }
-        }
-        // This comes first, because the batch may need the space.
-        if let Some(index) = self.logs.iter().position(|log| !log.abandoned.is_empty()) {
-            self.free_abandoned(index)?;
-        }
-        self.write_batch(batch)?;
-        self.free_space = self.disk.free_space();
+        self.is_committing &= self.disk.is_waiting();
+        batch.is_stalled.set(self.disk.is_waiting());
+        self.free_space = self.disk.inner.free_space();
         // Leaving out a block lets each removal raise the report, which makes the next one due.
         let unneeded = self.unneeded.iter();
         let unneeded = unneeded.map(|(_, length)| length.saturating_sub(BLOCK_SIZE as u64));
         let unfinished = self.logs.iter().map(|log| log.unfinished);
         self.counts_as_free = unneeded.chain(unfinished).sum::<u64>() + self.spares.size();
         Ok(())
+    }
+
+    /// Makes all calls of a commit, of which some may have to wait for space.
+    fn begin_commit(&mut self, batch: &Batch) -> Result<(), Error<D::Error>> {
+        if batch.checks_files {
+            self.check_files()?;
+        }
+        for &(volume, number) in &batch.abandoned {
+            let index = volume.index();
+            match self.volumes.get(index).map(|volume| volume.kind) {
+                Some(VolumeKind::Log) => self.logs[index].abandoned.insert(number),
+                Some(VolumeKind::Snapshot) => self.remove_unfinished(index).map_err(Error::Disk)?,
+                None => {}
+            }
+        }
+        // This comes first, because the batch may need the space.
+        if let Some(index) = self.logs.iter().position(|log| !log.abandoned.is_empty()) {
+            self.free_abandoned(index)?;
+        }
+        self.write_batch(batch)
     }
 
     /// Fails if a file that the next recovery needs is lost.
@@ -475,7 +558,10 @@ impl<D: Disk> Store<D> {
             let segments = log.segments.iter();
             let segments = segments.map(|first| segment_name(volume, *first));
             let snapshot = (volume.kind == VolumeKind::Snapshot).then(|| snapshot_name(volume));
-            if let Some(file) = segments.chain(snapshot).find(|f| self.disk.is_lost(f)) {
+            if let Some(file) = segments
+                .chain(snapshot)
+                .find(|f| self.disk.inner.is_lost(f))
+            {
                 return Err(Error::Shortened {
                     file,
                     found: None,
@@ -496,15 +582,23 @@ impl<D: Disk> Store<D> {
         log.abandoned.forget(0..first);
         while let Some((at, records)) = log.abandoned.next_segment(&log.segments, room) {
             let name = segment_name(volume, records.start);
-            let file = self.disk.read(&name).map_err(Error::Disk)?;
+            let file = self.disk.inner.read(&name).map_err(Error::Disk)?;
             match log.abandoned.copy(volume, &records, file) {
                 Some(copy) if copy.len() as u64 > room => {
                     log.abandoned.postpone(records.start, copy.len() as u64);
                 }
                 Some(copy) => {
+                    let Some(new) = self.try_copy(&name, &copy).map_err(Error::Disk)? else {
+                        // A quota hides how much room there is, so wait until more seems free.
+                        self.logs[index]
+                            .abandoned
+                            .postpone(records.start, room.saturating_add(1));
+                        return Ok(());
+                    };
+                    let log = &mut self.logs[index];
                     log.abandoned.forget(records);
                     log.lengths[at] = copy.len() as u64;
-                    self.replace(&name, &copy)?;
+                    self.disk.rename(&new, &name).map_err(Error::Disk)?;
                     return self.disk.sync_names().map_err(Error::Disk);
                 }
                 None => log.abandoned.forget(records),
@@ -634,7 +728,8 @@ impl<D: Disk> Store<D> {
     }
 
     /// Writes one chunk of a snapshot to a temporary file. After the final chunk, renames that file
-    /// over the current snapshot and returns true.
+    /// over the current snapshot and returns true. A snapshot without space is dropped, so that
+    /// the logs need not wait for it.
     #[cold]
     fn write_chunk(&mut self, part: &Part) -> Result<bool, Error<D::Error>> {
         let Some(Chunk { at, start }) = &part.chunk else {
@@ -652,12 +747,22 @@ impl<D: Disk> Store<D> {
             offset = 0;
         }
         encode_blocks(1, &part.bytes, start.is_some(), &mut blocks);
-        self.disk
-            .write(&new, offset as u64, &blocks)
-            .map_err(Error::Disk)?;
+        let index = part.volume.index();
         let end = (offset + blocks.len()) as u64;
-        self.logs[part.volume.index()].unfinished = if start.is_some() { 0 } else { end };
+        let written = core::mem::replace(&mut self.logs[index].unfinished, end);
+        let continues = written == offset as u64;
+        if !continues
+            || !self
+                .disk
+                .try_write(&new, written, &blocks)
+                .map_err(Error::Disk)?
+        {
+            part.is_dropped.set(true);
+            self.make_room().map_err(Error::Disk)?;
+            return Ok(false);
+        }
         if let Some(start) = start {
+            self.logs[index].unfinished = 0;
             blocks.clear();
             encode_header(volume, part.last(), &mut blocks);
             encode_blocks(1, start, false, &mut blocks);
@@ -708,6 +813,8 @@ impl<D: Disk> Store<D> {
         log.length += bytes.len() as u64;
         log.batches += 1;
         self.preallocation.note_batch(bytes.len() as u64);
+        let needed = bytes.len();
+        let unpadded = log.reserved.max(log.length);
         if log.length > log.reserved {
             log.reserved = log.length;
             if preallocates && let Some(reserve) = self.preallocation.size_for(bytes.len() as u64) {
@@ -715,9 +822,18 @@ impl<D: Disk> Store<D> {
                 bytes.resize((log.reserved - offset) as usize, 0);
             }
         }
-        self.disk
-            .write(&log.name, offset, &bytes)
-            .map_err(Error::Disk)?;
+        if !self
+            .disk
+            .try_write(&log.name, offset, &bytes)
+            .map_err(Error::Disk)?
+        {
+            log.reserved = unpadded;
+            let name = log.name.clone();
+            self.make_room().map_err(Error::Disk)?;
+            self.disk
+                .write(&name, offset, &bytes[..needed])
+                .map_err(Error::Disk)?;
+        }
         Ok(created)
     }
 

@@ -75,6 +75,8 @@ chatroom_core::defects! {
     GrowthAdmitted "growth-admitted",
     /// Deleted data counts until the next snapshot, which a small disk does not bring forward.
     CompactedLate "compacted-late",
+    /// A write that fails for lack of disk space ends the server.
+    ExitsWhenFull "exits-when-full",
     /// A read that a later write carries does not wait for its connection's earlier writes.
     ReadOvertakesWrite "read-overtakes-write",
     /// A read is answered after the write that carries it has taken effect.

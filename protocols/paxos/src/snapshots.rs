@@ -418,6 +418,18 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         });
     }
 
+    /// Gives up a snapshot whose room other files have taken. It would hold up the deletes that let
+    /// a smaller one fit. The log still has all that it covers, unless it came from a peer.
+    pub(crate) fn abandon_oversized_snapshot(&mut self, cx: &mut Cx<'_>) {
+        let is_oversized = |saving: &mut Saving| {
+            let is_queued = matches!(saving.snapshot, Some((Some(_), _)));
+            is_queued && !saving.is_from_peer && cx.free_space() == Some(0)
+        };
+        if self.snapshots.saving.take_if(is_oversized).is_some() {
+            cx.abandon_snapshot(SNAPSHOT);
+        }
+    }
+
     /// Adds the decisions to a write that is made anyway, if the disk is tight. After a crash it may
     /// have no room to accept their values again.
     pub(crate) fn record_decisions_early(&mut self, cx: &mut Cx<'_>) {

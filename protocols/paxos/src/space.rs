@@ -86,7 +86,10 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     pub(crate) fn has_used_its_share(&self) -> bool {
         self.space.of_group.is_some_and(|allowance| {
             let growing = self.space.growing.min(self.requests.size());
-            growing > 0 && Allowance::for_growth(2 * self.count_members() * growing) > allowance
+            // A full disk admits no write anyway, and reads must not wait for those that hang.
+            growing > 0
+                && allowance != Allowance::Nothing
+                && Allowance::for_growth(2 * self.count_members() * growing) > allowance
         })
     }
 
@@ -136,6 +139,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     /// Decides which writes the disks have room for, and keeps the log from crowding out the
     /// snapshot that shortens it.
     pub(crate) fn review_space(&mut self, cx: &mut Cx<'_>) {
+        self.abandon_oversized_snapshot(cx);
         let room = self.room(cx);
         if room.free.is_none() {
             return;

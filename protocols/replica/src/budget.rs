@@ -1,5 +1,5 @@
 //! How a server shares its disk between its state, its log and its next checkpoint, so that it
-//! never has to exit for lack of space.
+//! never runs out of space.
 //!
 //! A server's *capacity* is the free space plus its own files. It must hold the state twice, since a
 //! checkpoint is complete before the files that it replaces are removed. The log may use what is

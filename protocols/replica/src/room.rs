@@ -1,4 +1,4 @@
-//! Whether a copy of some state fits on the disk. A server exits when a write fails, and replicas
+//! Whether a copy of some state fits on the disk. A full disk hangs, and replicas
 //! usually have the same data on equal disks, so a copy that fills one disk would stop them all.
 
 /// The reserve for other writes is as large as the copy, up to this many [units](Room::unit). A

@@ -102,13 +102,12 @@ impl TightDisks {
             engine.apply(change);
         }
         let goes_on = engine.run_until(engine.now() + Duration::from_micros(time));
-        match self
-            .hosts()
-            .find(|host| !engine.observer().1.is_running(*host))
-        {
+        match self.hosts().find(|host| {
+            !engine.observer().1.is_running(*host) || engine.disk(*host).has_overflowed()
+        }) {
             Some(host) if goes_on => violated(
                 "disk-space",
-                format!("server {host} has filled its disk and exited, although nobody added data"),
+                format!("server {host} has filled its disk, although nobody added data"),
             ),
             _ => Ok(goes_on),
         }

@@ -10,7 +10,14 @@ use std::io;
 pub(crate) struct DriverDisk(pub(crate) SimDisk);
 
 fn failed(doing: &'static str, name: &str) -> impl FnOnce(disk::DiskError) -> DiskError {
-    move |error| DiskError::new(doing, name.into(), io::Error::other(error))
+    move |error| {
+        let kind = if error == disk::DiskError::Full {
+            io::ErrorKind::StorageFull
+        } else {
+            io::ErrorKind::Other
+        };
+        DiskError::new(doing, name.into(), io::Error::new(kind, error))
+    }
 }
 
 impl Disk for DriverDisk {
@@ -45,6 +52,10 @@ impl Disk for DriverDisk {
         self.0
             .sync_names()
             .map_err(failed("sync the directory", ""))
+    }
+
+    fn is_out_of_space(&self, error: &DiskError) -> bool {
+        error.is_out_of_space()
     }
 
     fn free_space(&mut self) -> Option<u64> {

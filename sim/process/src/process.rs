@@ -288,7 +288,7 @@ impl<M: Machine, const INJECTED_BUG: u8> Process<M, INJECTED_BUG> {
             return;
         }
         if let Some(batch) = self.driver.take_batch() {
-            for (volume, first, count) in batch.records() {
+            for (volume, first, count) in batch.records().filter(|_| !batch.is_stalled()) {
                 let event = DriverDiskEvent::Storing(volume, first, count);
                 self.shared.emit(DriverEvent::Disk(event));
             }

@@ -11,7 +11,7 @@ use crate::plan::{CrashMode, DiskFault};
 use crate::random::Choice;
 use crate::waiver::Cause;
 use chatroom_machine::{Duration, Instant, Machine, VolumeId};
-use chatroom_storage::{Batch, Batcher, Disk, Recovered, Store};
+use chatroom_storage::{Batch, Batcher, Disk, Error, Recovered, Store};
 
 /// A host's disk, across all incarnations.
 pub(super) struct DiskState {
@@ -103,7 +103,7 @@ impl Run<'_> {
         });
         let store = match opened {
             Ok(store) => store,
-            Err(error) => return self.disk_failed(host, &error.to_string()),
+            Err(error) => return self.store_failed(host, &error),
         };
         // Some runs use a file for each batch, others put several into one.
         let choice = Choice::seed(self.plan.seed).on("segment");
@@ -201,16 +201,24 @@ impl Run<'_> {
             return Ok(());
         };
         using.batcher.plan_upkeep(machine, now);
+        let index = u16::try_from(host).unwrap_or(u16::MAX);
         let Some(batch) = using.batcher.take(machine) else {
+            if using.batch.is_none()
+                && let Some(at) = using.batcher.retry_at()
+            {
+                disk.commits += 1;
+                let stamp = disk.commits;
+                let at = self.now + at.since(now).as_micros();
+                self.queue.push(at, Kind::Commit { host: index, stamp });
+            }
             return Ok(());
         };
         let latency = disk.disk.latency().as_micros();
         disk.commits += 1;
         let stamp = disk.commits;
-        let records: Vec<_> = batch.records().collect();
+        let records: Vec<_> = batch.records().filter(|_| !batch.is_stalled()).collect();
         using.batch = Some(batch);
         let at = self.now + latency;
-        let index = u16::try_from(host).unwrap_or(u16::MAX);
         self.queue.push(at, Kind::Commit { host: index, stamp });
         for (volume, first, count) in records {
             let event = DiskEvent::Storing {
@@ -242,10 +250,11 @@ impl Run<'_> {
             return Ok(());
         }
         let Some(batch) = using.batch.take() else {
-            return Ok(());
+            // It is time to try again what has found no space.
+            return self.commit(host);
         };
         if let Err(error) = using.store.commit(&batch) {
-            return self.disk_failed(host, &error.to_string());
+            return self.store_failed(host, &error);
         }
         let numbers: Vec<_> = batch.records().map(|(_, first, _)| first).collect();
         let stored = using.batcher.finish(batch);
@@ -319,6 +328,13 @@ impl Run<'_> {
             self.waivers.excuse("refused", cause, now);
         }
         self.disk_failed(host, &reason)
+    }
+
+    fn store_failed(&mut self, host: usize, error: &Error<DiskError>) -> Flow {
+        if *error == Error::Disk(DiskError::Full) {
+            return self.fail("disk-space", format!("host {host} exits: {error}"));
+        }
+        self.disk_failed(host, &error.to_string())
     }
 
     fn disk_failed(&mut self, host: usize, error: &str) -> Flow {

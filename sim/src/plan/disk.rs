@@ -27,7 +27,7 @@ pub enum DiskFault {
     Slow(Duration),
     /// While the flag is on, the disk hangs and no commit completes.
     Hang(bool),
-    /// While the flag is on, the disk is full, and writes fail partway through.
+    /// While the flag is on, the disk is full, and writes that lengthen a file fail partway through.
     Full(bool),
     /// The next sync fails.
     FailSync,

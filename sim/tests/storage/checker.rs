@@ -91,7 +91,6 @@ struct Ledger {
     /// A file was cut off while the record of its size may have been stale, so the loss may go
     /// unnoticed.
     unnoticed: bool,
-    full: bool,
     /// The host's next sync will fail.
     sync_fails: bool,
     records: u64,
@@ -180,7 +179,6 @@ impl Checker {
             DiskEvent::Failed { error } => {
                 let ledger = self.host(who.host);
                 let expected = match *error {
-                    "there is no space left on the disk" => ledger.full,
                     "the sync failed" => std::mem::take(&mut ledger.sync_fails),
                     _ => ledger.damaged,
                 };
@@ -191,7 +189,6 @@ impl Checker {
                 ledger.stale |= *error == "the sync failed";
                 ledger.unnoticed |= ledger.cut && ledger.stale;
                 match *error {
-                    "there is no space left on the disk" => self.seen.full += 1,
                     "the sync failed" => self.seen.sync_failed += 1,
                     text if text.contains("was reported as stored") => self.seen.shortened += 1,
                     _ => self.seen.corrupt += 1,
@@ -212,7 +209,7 @@ impl Checker {
                     ledger.cut = true;
                     ledger.unnoticed |= ledger.stale;
                 }
-                DiskFault::Full(full) => ledger.full = *full,
+                DiskFault::Full(full) => self.seen.full += u64::from(*full),
                 DiskFault::FailSync => ledger.sync_fails = true,
                 DiskFault::PowerCut => {
                     ledger.stale = true;
@@ -225,7 +222,6 @@ impl Checker {
         }
         if *change == Change::Heal {
             for ledger in self.hosts.values_mut() {
-                ledger.full = false;
                 ledger.sync_fails = false;
             }
         }

@@ -164,6 +164,10 @@ impl Disk for FaultyDisk {
         self.disk.sync_names()
     }
 
+    fn is_out_of_space(&self, error: &DiskError) -> bool {
+        self.disk.is_out_of_space(error)
+    }
+
     fn is_lost(&mut self, name: &str) -> bool {
         self.disk.is_lost(name)
     }

@@ -119,11 +119,11 @@ impl Process {
         self.batcher.report_free_space(&mut self.source, NOW, bytes);
     }
 
-    /// Commits batches until none is due. Returns false if one fails.
+    /// Commits batches until none is due. Returns false if one fails or stalls.
     fn settle(&mut self) -> bool {
         self.batcher.plan_upkeep(&mut self.source, NOW);
         while let Some(batch) = self.batcher.take(&self.source) {
-            if self.store.commit(&batch).is_err() {
+            if self.store.commit(&batch).is_err() || batch.is_stalled() {
                 return false;
             }
             self.batcher.finish(batch);

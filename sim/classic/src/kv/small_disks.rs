@@ -3,7 +3,7 @@
 //! In half of the runs, a store also keeps its changes for watches.
 //! Before all that, other files fill the disks of the idle servers for a while.
 //!
-//! - `disk-space`: No server exits, and growth ends in `full`.
+//! - `disk-space`: No disk fills up, no server exits, and growth ends in `full`.
 //! - `usable`: Reads, deletes and new watches are never refused, and overwrites only soon after a fault. The
 //!   second fill stores at least three quarters as much as the first.
 //! - `durability`: A read sees the last acknowledged write, and accepted work is done in the end.

@@ -8,13 +8,16 @@ use chatroom_core::{Node, Times};
 use chatroom_paxos::{
     Broken, ChatRoom, Defect, InitialQuorum, Options, Paxos, StateMachine, Value,
 };
+use chatroom_sim::disk::{DiskError, SimDisk};
 use chatroom_sim::engine::{Spawn, World};
 use chatroom_sim::generate::{Draft, Profile};
 use chatroom_sim::lines::{ByLine, LineObserver};
+use chatroom_sim::names::Host;
 use chatroom_sim::plan::{Change, DiskFault, LOSES_DISKS_NOTE, Plan, PlanError, fault};
 use chatroom_sim::sometimes::Sometimes;
 use chatroom_sim::subject::Subject;
 use chatroom_sim::trace::Record;
+use chatroom_storage::Disk;
 use std::marker::PhantomData;
 
 /// The default for the minimum size of the commands between two snapshots, in bytes.
@@ -139,6 +142,13 @@ impl<S: Service> World for Servers<S> {
             Ok(server) => server,
             Err(error) => panic!("the defaults are out of their bounds: {error}"),
         }
+    }
+
+    fn disk(&self, _: Host, disk: SimDisk) -> Box<dyn Disk<Error = DiskError>> {
+        if self.rules.0 == Some(Defect::ExitsWhenFull) {
+            disk.hide_lack_of_space();
+        }
+        Box::new(disk)
     }
 }
 

@@ -256,6 +256,12 @@ impl<'a> Clients<'a> {
         if !self.engine.run_until(now) {
             return violated("progress", "the plan ends before the scenario".into());
         }
+        if let Some(host) = (0..self.hosts)
+            .map(Host)
+            .find(|host| self.engine.disk(*host).has_overflowed())
+        {
+            return violated("disk-space", format!("server {host} has filled its disk"));
+        }
         if let Some(host) = self.down.take_if(|_| now >= self.start_at) {
             self.engine.apply(&Change::Start(host));
         }
