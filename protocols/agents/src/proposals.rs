@@ -54,8 +54,6 @@ pub(crate) struct Proposals {
     settings: Option<u64>,
     /// Whether this leader has proposed to switch the log to the latest rules.
     pub(crate) has_proposed_rules: bool,
-    /// See [`ReplicaEnv::further_rules`](crate::replica::ReplicaEnv::further_rules).
-    pub(crate) further_rules: Option<LogRules>,
     /// The flow-control limits from this server's options, which it logs when it leads.
     pub(crate) bounds: Option<Bounds>,
     /// When to have the replicas compare their states.
@@ -311,10 +309,6 @@ impl Proposals {
         if self.needs_rules(state) {
             self.has_proposed_rules = true;
             Entry::Format(LogRules::LATEST).write(&mut value);
-        }
-        if let Some(rules) = self.further_rules.filter(|rules| state.rules < *rules) {
-            Entry::Confirmation(Confirmation::FENCE).write(&mut value);
-            Entry::Format(rules).write(&mut value);
         }
         if self.needs_settings(state, scope) {
             self.settings = Some(scope.group.version);

@@ -652,7 +652,6 @@ impl Replica {
             new_epoch(&env)
         };
         self.proposals.bounds = Some(env.bounds);
-        self.proposals.further_rules = env.further_rules;
         self.proposals.expire_pause(now);
         if self.is_stored
             && let Some(consensus) = self.consensus()

@@ -11,12 +11,9 @@
 //! define the effects of commands. Until a log has switched, its leader adds the prefix `#0 `, which
 //! sets no first id, to the values that it proposes. So a log that was stored under version 0 is
 //! replayed as it was written, and switches with its next command.
-//!
-//! The prefix `#2 ` switches to version 2 in the same way. A server without those rules can't read
-//! it, so the leader waits until every member is connected and has announced that it knows them.
 
+use crate::Paxos;
 use crate::rules::Rules;
-use crate::{Cx, Paxos};
 use alloc::vec::Vec;
 use chatroom_consensus::checksum;
 use chatroom_machine::Instant;
@@ -26,13 +23,9 @@ use core::ops::Range;
 
 /// The number in a prefix that sets no first id.
 pub(crate) const NO_FIRST_ID: u64 = 0;
-/// The number in a prefix that switches to version 2 of the rules, and sets no first id either.
-pub(crate) const SECOND_RULES: u64 = 2;
-/// The first version of the messages that has that prefix.
-pub(crate) const SECOND_RULES_SINCE: u32 = 5;
 /// The range of first ids: above the ids of a log that has none, and low enough for clients that
 /// parse numbers as doubles.
-pub(crate) const RANGE: Range<u64> = 1 << 48..5 << 48;
+const RANGE: Range<u64> = 1 << 48..5 << 48;
 /// The maximum length of an encoded first id, in bytes.
 pub(crate) const MAX_LEN: usize = 18;
 
@@ -46,13 +39,12 @@ pub(crate) fn encode(first_id: Option<u64>) -> Vec<u8> {
     prefix
 }
 
-/// Removes a valid prefix from `bytes`, and returns its number: a first id, or `NO_FIRST_ID` or
-/// `SECOND_RULES` if the prefix only switches the rules.
+/// Removes a valid prefix from `bytes`, and returns its number: a first id, or `NO_FIRST_ID` if the
+/// prefix only switches the rules.
 pub(crate) fn take(bytes: &mut &[u8]) -> Option<u64> {
     let mut rest = bytes.strip_prefix(b"#")?;
-    let first_id = number(&mut rest).filter(|first_id| {
-        RANGE.contains(first_id) || [NO_FIRST_ID, SECOND_RULES].contains(first_id)
-    })?;
+    let first_id = number(&mut rest)
+        .filter(|first_id| RANGE.contains(first_id) || *first_id == NO_FIRST_ID)?;
     *bytes = rest;
     Some(first_id)
 }
@@ -60,22 +52,15 @@ pub(crate) fn take(bytes: &mut &[u8]) -> Option<u64> {
 impl<S: StateMachine, R: Rules> Paxos<S, R> {
     /// Returns the number in the prefix of the values that this leader proposes now, if they need
     /// one.
-    pub(crate) fn choose_prefix(&self, cx: &Cx<'_>) -> Option<u64> {
+    pub(crate) fn choose_prefix(&self, now: Instant) -> Option<u64> {
         if self.proposals.are_empty() {
             return None;
         }
         // A server without an incarnation number has nothing from which to derive a unique range.
         if self.state.awaits_first_id() && self.incarnation != 0 {
-            return Some(self.choose_first_id(cx.now()));
+            return Some(self.choose_first_id(now));
         }
-        if !self.state.has_old_rules() {
-            return None;
-        }
-        let knows_them = |id| id == cx.id() || cx.version_of(id) >= SECOND_RULES_SINCE;
-        if S::LATEST_RULES >= 2 && self.state.memberships.latest().ids().all(knows_them) {
-            return Some(SECOND_RULES);
-        }
-        (self.state.machine.rules_version() == 0).then_some(NO_FIRST_ID)
+        self.state.has_old_rules().then_some(NO_FIRST_ID)
     }
 
     fn choose_first_id(&self, now: Instant) -> u64 {

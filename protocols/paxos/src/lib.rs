@@ -326,14 +326,9 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
         },
     ];
 
-    /// Version 4 understands the prefix that switches a state machine's rules, and version 5 the
-    /// one that switches them again.
-    const VERSION: u32 = if S::LATEST_RULES > 1 {
-        first_id::SECOND_RULES_SINCE
-    } else {
-        Self::OLDEST_VERSION
-    };
-    const OLDEST_VERSION: u32 = if S::LATEST_RULES > 0 { 4 } else { 2 };
+    /// Version 4 understands the prefix that switches a state machine's rules.
+    const VERSION: u32 = if S::LATEST_RULES > 0 { 4 } else { 2 };
+    const OLDEST_VERSION: u32 = Self::VERSION;
     const BYTES: bool = true;
     const FRAMES: bool = S::FRAMES;
     const FLUSHES: bool = true;

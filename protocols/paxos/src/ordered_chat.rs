@@ -27,13 +27,6 @@ const MAX_REPLAY_BYTES: usize = 4 << 20;
 /// The prefix of `trim` in the log. It is not UTF-8, so no message begins with it.
 const TRIM: &[u8] = b"\xfftrim ";
 
-/// Marks a comma between two messages.
-const SEPARATOR: char = 's';
-/// Marks a comma inside a message.
-const INNER: char = 'i';
-/// Marks a comma that was stored before version 2 of the rules, and may be either.
-const UNKNOWN: char = 'u';
-
 /// The state machine of a totally ordered chat. It keeps all messages, joined by commas, up to 48
 /// MiB. The command `trim SIZE` drops the oldest ones.
 #[derive(Clone, Debug, Default)]
@@ -42,8 +35,6 @@ pub struct OrderedChat {
     /// How many bytes were dropped from the start of `text`. `None` while the replicas still apply
     /// commands by version 0 of the rules, which has no `trim`.
     trimmed: Option<u64>,
-    /// A mark for each comma in `text`, from version 2 of the rules on.
-    commas: Option<String>,
     /// The number of messages from each server, indexed by id. Trailing zeros are omitted.
     counts: Vec<u64>,
     /// The sender and length of each recent message. This index is stored beside a snapshot, not in
@@ -55,7 +46,7 @@ pub struct OrderedChat {
 /// snapshots that they restored.
 impl Hash for OrderedChat {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        (&self.text, self.trimmed, &self.commas, &self.counts).hash(state);
+        (&self.text, self.trimmed, &self.counts).hash(state);
     }
 }
 
@@ -63,10 +54,6 @@ impl OrderedChat {
     fn append(&mut self, origin: Origin, message: &str) -> Reply {
         if self.text.len() + message.len() >= MAX_SIZE {
             return Reply::Client(format!("error {}", Self::FULL).into());
-        }
-        if let Some(commas) = &mut self.commas {
-            commas.extend((!self.text.is_empty()).then_some(SEPARATOR));
-            commas.extend(message.matches(',').map(|_| INNER));
         }
         if !self.text.is_empty() {
             self.text.push(',');
@@ -84,57 +71,19 @@ impl OrderedChat {
         Reply::Delivered
     }
 
-    /// Returns marks for the commas of a text that has none yet.
-    fn first_marks(&self) -> String {
-        let commas = self.text.matches(',');
-        let messages: u64 = self.counts.iter().sum();
-        let all_separate = self.trimmed == Some(0) && commas.clone().count() as u64 + 1 == messages;
-        let mark = if all_separate { SEPARATOR } else { UNKNOWN };
-        commas.map(|_| mark).collect()
-    }
-
-    /// Returns how many bytes to drop so that at most `size` remain, or why that is unknown.
-    fn find_cut(&self, size: usize) -> Result<usize, String> {
-        let length = self.text.len();
-        if size >= length {
-            return Ok(0);
-        }
-        // Version 1 of the rules takes every comma for a separator.
-        let marks = self.commas.as_deref().unwrap_or_default().chars();
-        let mut cuts = self
-            .text
-            .match_indices(',')
-            .map(|(at, _)| at + 1)
-            .zip(marks.chain(core::iter::repeat(SEPARATOR)))
-            .filter(|(cut, mark)| (length - size..length).contains(cut) && *mark != INNER);
-        match cuts.next() {
-            None => Ok(length),
-            Some((cut, SEPARATOR)) => Ok(cut),
-            Some(_) => {
-                let separator = cuts.find(|(_, mark)| *mark == SEPARATOR);
-                let newer = separator.map_or(0, |(cut, _)| length - cut);
-                Err(format!(
-                    "trim {size} could cut a message, since the oldest ones were stored without \
-                     their lengths: expected at most {newer}, which drops all of those"
-                ))
-            }
-        }
-    }
-
-    /// Keeps the newest messages that fit into `size` bytes.
+    /// Keeps at most the last `size` bytes. The cut is at a comma, since servers agree only on the
+    /// text, and not on where its messages begin.
     fn trim(&mut self, size: usize) -> Reply {
-        let Some(trimmed) = self.trimmed else {
+        let Some(trimmed) = &mut self.trimmed else {
             return Reply::Client(format!("error {OLD_RULES}").into());
         };
-        let cut = match self.find_cut(size) {
-            Ok(cut) => cut,
-            Err(reason) => return Reply::Client(format!("error {reason}").into()),
-        };
-        if let Some(commas) = &mut self.commas {
-            *commas = commas.split_off(self.text[..cut].matches(',').count());
+        let length = self.text.len();
+        if size < length {
+            let comma = (length - size - 1..length).find(|at| self.text.as_bytes()[*at] == b',');
+            let cut = comma.map_or(length, |at| at + 1);
+            self.text = self.text.split_off(cut);
+            *trimmed += cut as u64;
         }
-        self.text = self.text.split_off(cut);
-        self.trimmed = Some(trimmed + cut as u64);
         // Each message counts with a comma, which the first one lacks.
         let mut indexed: usize = self.latest.iter().map(|(_, length)| length + 1).sum();
         while indexed > self.text.len() + 1
@@ -208,17 +157,14 @@ impl StateMachine for OrderedChat {
     const WORD: &'static str = "order";
     const FULL: &'static str = "the log is full: its limit is 48 MiB, and `trim SIZE` makes room";
     const WATCH_ARGUMENTS: bool = true;
-    const LATEST_RULES: u32 = 2;
+    const LATEST_RULES: u32 = 1;
 
     fn rules_version(&self) -> u32 {
-        u32::from(self.trimmed.is_some()) + u32::from(self.commas.is_some())
+        self.trimmed.is_some().into()
     }
 
     fn set_rules_version(&mut self, version: u32) {
         self.trimmed = self.trimmed.or((version >= 1).then_some(0));
-        if version >= 2 && self.commas.is_none() {
-            self.commas = Some(self.first_marks());
-        }
     }
 
     fn needed_role(command: &[u8]) -> Role {
@@ -330,12 +276,8 @@ impl StateMachine for OrderedChat {
     fn write_snapshot(&self, _: &mut Vec<u8>, _: usize, out: &mut Vec<u8>) -> bool {
         out.reserve(self.text.len() + 20 * (self.counts.len() + 3));
         if let Some(trimmed) = self.trimmed {
-            out.extend_from_slice(format!("v{} ", self.rules_version()).as_bytes());
+            out.extend_from_slice(b"v1 ");
             push_number(out, trimmed);
-        }
-        if let Some(commas) = &self.commas {
-            out.extend_from_slice(commas.as_bytes());
-            out.push(b' ');
         }
         push_number(out, self.counts.len() as u64);
         for count in &self.counts {
@@ -348,27 +290,14 @@ impl StateMachine for OrderedChat {
     fn restore(snapshot: &[u8]) -> Option<Self> {
         let mut snapshot = str::from_utf8(snapshot).ok()?;
         let mut trimmed = None;
-        let mut commas = None;
-        if let Some((version @ ("v1" | "v2"), rest)) = snapshot.split_once(' ') {
+        if let Some(rest) = snapshot.strip_prefix("v1 ") {
             snapshot = rest;
             trimmed = Some(number_text(&mut snapshot).filter(|bytes| *bytes < u64::MAX / 2)?);
-            if version == "v2" {
-                let (marks, rest) = snapshot.split_once(' ')?;
-                commas = Some(marks);
-                snapshot = rest;
-            }
         }
         let servers = number_text(&mut snapshot)?;
         let counts = (0..servers).map(|_| number_text(&mut snapshot));
-        let counts = counts.collect::<Option<_>>()?;
-        if let Some(marks) = commas
-            && (!marks.is_ascii() || marks.len() != snapshot.matches(',').count())
-        {
-            return None;
-        }
         Some(Self {
-            counts,
-            commas: commas.map(String::from),
+            counts: counts.collect::<Option<_>>()?,
             text: snapshot.into(),
             trimmed,
             latest: VecDeque::new(),
@@ -394,13 +323,6 @@ impl StateMachine for OrderedChat {
 mod tests {
     use super::*;
     use chatroom_replica::state_machine::snapshot_of;
-    use proptest::collection::vec;
-    use proptest::prelude::*;
-
-    const ORIGIN: Origin = Origin {
-        index: 0,
-        server: 0,
-    };
 
     #[test]
     fn watchers_get_the_last_texts_and_gaps_for_those_of_a_snapshot() {
@@ -445,63 +367,21 @@ mod tests {
             (1, ""),
             (0, ""),
         ] {
-            let mut chat = chat_with(1, &["ab", "c", "de"]);
+            let mut chat = OrderedChat::default();
+            chat.set_rules_version(1);
+            for message in ["ab", "c", "de"] {
+                chat.apply(
+                    Origin {
+                        index: 0,
+                        server: 0,
+                    },
+                    message.as_bytes(),
+                );
+            }
             chat.trim(size);
             assert_eq!(chat.latest.len(), kept.split_terminator(',').count());
             let chat = OrderedChat::restore(snapshot_of(&chat).as_bytes()).expect("it is one");
             assert_eq!(chat.shared(chat.read("").from, 7), kept.as_bytes());
-        }
-    }
-
-    fn chat_with(version: u32, messages: &[&str]) -> OrderedChat {
-        let mut chat = OrderedChat::default();
-        chat.set_rules_version(version);
-        for message in messages {
-            chat.append(ORIGIN, message);
-        }
-        chat
-    }
-
-    proptest! {
-        #[test]
-        fn trim_leaves_the_newest_whole_messages(
-            steps in vec(("[a\u{e4}, ]{1,5}", proptest::option::of(0..20_usize)), 0..12),
-        ) {
-            let mut chat = chat_with(2, &[]);
-            let mut kept = Vec::new();
-            for (message, size) in steps {
-                chat.append(ORIGIN, &message);
-                kept.push(message);
-                chat = OrderedChat::restore(snapshot_of(&chat).as_bytes()).expect("it is one");
-                if let Some(size) = size {
-                    prop_assert_eq!(chat.trim(size), Reply::Client("ok".into()));
-                    while kept.join(",").len() > size {
-                        kept.remove(0);
-                    }
-                }
-                prop_assert_eq!(&chat.text, &kept.join(","));
-            }
-        }
-    }
-
-    #[test]
-    fn a_trim_under_the_first_rules_replays_to_the_same_state() {
-        let mut chat = chat_with(1, &["a,b", "c"]);
-        chat.trim(3);
-        assert_eq!(snapshot_of(&chat), "v1 2 1 2 b,c");
-    }
-
-    #[test]
-    fn messages_from_before_the_switch_are_cut_only_where_they_surely_end() {
-        for (first, left) in [("abc", "d,e"), ("a,c", "a,c,d,e")] {
-            let mut chat = chat_with(1, &[first, "d"]);
-            chat.set_rules_version(2);
-            chat.append(ORIGIN, "e");
-            let reply = chat.trim(5);
-            let names_a_size = matches!(reply, Reply::Client(text) if text.contains("at most 1,"));
-            assert_eq!((&*chat.text, names_a_size), (left, first == "a,c"));
-            chat.trim(1);
-            assert_eq!(chat.text, "e");
         }
     }
 

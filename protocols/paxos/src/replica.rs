@@ -146,7 +146,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     pub(crate) fn propose(&mut self, cx: &mut Cx<'_>) {
         self.inject_forged_promises(cx.now());
         let waits = !self.proposals.are_empty() || self.reads.rounds.waits();
-        let prefix = self.choose_prefix(cx);
+        let prefix = self.choose_prefix(cx.now());
         self.consensus
             .propose(cx.now(), waits, || self.proposals.next(prefix));
         self.run(cx);

@@ -49,23 +49,6 @@ fn past_texts_survive_a_crash_between_any_two_syncs() {
 }
 
 #[test]
-fn a_trim_after_a_restart_leaves_whole_messages() {
-    let mut server = start(1, Disk::default());
-    let client = server.client();
-    for number in 0..20 {
-        server.send(client, &format!("broadcast a,{number}\n"));
-        settle(&mut server);
-        server.sync(SNAPSHOT);
-        server.sync(SUM);
-    }
-    let mut server = start(1, server.disk.clone());
-    let client = server.client();
-    server.send(client, "trim 7\n");
-    settle(&mut server);
-    assert_eq!(server.ask(client, "get"), "ok\nmessages a,19\n");
-}
-
-#[test]
 fn chunks_of_transfers_with_and_without_an_index_are_not_mixed() {
     let plain = "5 2 0 1 2 a,b,c";
     let indexed = format!("~8 0 3 0 1 {plain}");

@@ -3,7 +3,6 @@
 use super::outputs::Outputs;
 use crate::bounds::Bounds;
 use crate::event::AgentsEvent;
-use crate::log_rules::LogRules;
 use crate::state::Scope;
 use crate::table::Chain;
 use alloc::string::String;
@@ -24,8 +23,6 @@ pub(crate) struct ReplicaEnv<'a> {
     pub(crate) incarnation: u64,
     pub(crate) now: Instant,
     pub(crate) observes: bool,
-    /// Rules beyond [`LogRules::LATEST`] that the group needs, if all of its servers know them.
-    pub(crate) further_rules: Option<LogRules>,
     /// How many times the group is known to have restarted empty. Replicas ignore messages from
     /// older generations. Always 0 for a durable group.
     pub(crate) generation: u64,

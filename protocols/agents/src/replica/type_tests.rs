@@ -103,7 +103,6 @@ fn env(directory: &Directory, group: usize, now: Instant) -> ReplicaEnv<'_> {
         scope: Scope::new(directory, group),
         group,
         server: 0,
-        further_rules: None,
         servers: 1,
         incarnation: 1_800_000_000_000_000_000,
         now,

@@ -21,15 +21,12 @@ use crate::bounds::Bounds;
 use crate::directory::Directory;
 use crate::envelope::Envelope;
 use crate::event::Cx;
-use crate::frame::OLDEST_VERSION;
 use crate::journal::Owner;
 use crate::keys::{GroupId, mix};
-use crate::log_rules::LogRules;
 use crate::message::Endpoint;
 use crate::replica::{Outputs, Replica, ReplicaEnv, TransferLimits};
 use crate::state::{Garbage, Scope};
 use crate::trace;
-use crate::types::CHAT;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -156,12 +153,8 @@ impl Groups {
         directory: &'a Directory,
         group: usize,
     ) -> ReplicaEnv<'a> {
-        let knows_them = |id| id == self.setup.id || peers.version_of(cx, id) > OLDEST_VERSION;
-        let switches = directory.agent_of(group).kind.name == CHAT
-            && directory.group(group).hosts().all(knows_them);
         ReplicaEnv {
             observes: trace::observes(cx),
-            further_rules: switches.then_some(LogRules::V6),
             generation: self.replicas[group]
                 .as_ref()
                 .map_or(0, |replica| replica.generation),
@@ -195,7 +188,6 @@ impl Groups {
             incarnation: self.setup.incarnation,
             now,
             observes: false,
-            further_rules: None,
             generation: 0,
             chunk_size: usize::MAX,
             room: Room::default(),

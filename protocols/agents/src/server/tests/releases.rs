@@ -1,18 +1,18 @@
-//! The version of the servers' messages, and the rules that wait for it.
+//! The version of the servers' messages, which no server has to negotiate.
 
 use super::{Grid, spec};
 use crate::AgentSpec;
-use crate::frame::{OLDEST_VERSION, VERSION};
+use crate::frame::VERSION;
 use alloc::format;
 use chatroom_core::Warning;
 use chatroom_replica::framing::push_frame;
 
 /// Lowers the version of the messages in a hello, if these bytes have one.
-pub(super) fn lower_version(bytes: &mut [u8], version: u32) {
+pub(super) fn lower_version(bytes: &mut [u8]) {
     let field = format!(" messages={VERSION}");
     let mut windows = bytes.windows(field.len());
     if let Some(at) = windows.position(|window| window == field.as_bytes()) {
-        bytes[at + field.len() - 1] = b'0' + version as u8;
+        bytes[at + field.len() - 1] -= 1;
     }
 }
 
@@ -50,36 +50,10 @@ fn a_new_grid_serves_sessions_and_backups_although_a_server_has_never_started() 
 }
 
 #[test]
-fn a_chat_switches_its_rules_once_all_of_its_servers_know_them() {
-    let chat = AgentSpec {
-        voters: 3,
-        ..spec("room", "chat", &[0, 1, 2])
-    };
-    let mut grid = Grid::stopped(3, &[chat]);
-    grid.outdated = Some((2, OLDEST_VERSION));
-    (0..3).for_each(|id| grid.start(id));
-    grid.run(2_000);
-    let commands = "broadcast a,b\nbroadcast c\ntrim 3\nget\n";
-    assert_eq!(
-        grid.ask(0, commands, 2_000),
-        ["ok", "ok", "ok", "messages b,c"]
-    );
-
-    grid.kill(2);
-    grid.outdated = None;
-    grid.start(2);
-    grid.run(5_000);
-    assert_eq!(
-        grid.ask(0, commands, 2_000),
-        ["ok", "ok", "ok", "messages c"]
-    );
-}
-
-#[test]
 fn a_peer_with_older_messages_is_refused_once_and_joins_when_it_is_upgraded() {
     let mut grid = Grid::new(3, &[spec("store", "kv", &[0, 1, 2])]);
     grid.kill(2);
-    grid.outdated = Some((2, OLDEST_VERSION - 1));
+    grid.outdated = Some(2);
     grid.start(2);
     grid.run(20_000);
     let refusals = |grid: &Grid| {
