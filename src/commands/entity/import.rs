@@ -41,7 +41,8 @@ const MAX_DESCRIBED: u64 = 20;
 #[command(after_long_help = "\
 EXAMPLE
     chatroom entity import all.jsonl
-    chatroom entity export --from monday.backup Customer ann | chatroom entity import --overwrite
+    chatroom entity export --from monday.backup Customer ann > ann.jsonl
+    chatroom entity import --overwrite --drop-pending ann.jsonl
 
 INPUT
     The input has the format of `chatroom entity export`. Lines may be in any order:
