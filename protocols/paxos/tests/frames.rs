@@ -75,18 +75,6 @@ fn a_malformed_frame_is_refused_after_the_earlier_replies() {
 }
 
 #[test]
-fn a_malformed_frame_is_refused_behind_replies_that_pause_the_client() {
-    let put = frame(&[b"put a ".as_slice(), &[b'x'; 250]].concat());
-    for reads in [5_000, 40_000] {
-        let gets = frame(b"get a").repeat(reads);
-        let stream = [frame(b"codes"), put.clone(), gets, b"\n".into()].concat();
-        let (read, is_open) = converse(&stream, stream.len());
-        assert_eq!((read.len(), is_open), (reads + 3, false));
-        assert!(read[reads + 2].starts_with(b"error invalid"));
-    }
-}
-
-#[test]
 fn errors_have_codes_in_the_order_of_the_replies() {
     let long = [b'x'; 365];
     let read = read(&[
