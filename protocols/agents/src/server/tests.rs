@@ -79,6 +79,8 @@ struct Grid {
     nodes: BTreeMap<u32, Node<Agents>>,
     links: BTreeMap<End, End>,
     clients: BTreeMap<End, Client>,
+    /// All that was sent to the client whose connection was closed last.
+    read_before_close: String,
     /// A server that reads at a sixteenth of the rate.
     slow: Option<u32>,
     /// A server whose hello announces the previous version of the messages.
@@ -145,7 +147,9 @@ impl Grid {
     }
 
     fn close(&mut self, end: End) {
-        self.clients.remove(&end);
+        if let Some(client) = self.clients.remove(&end) {
+            self.read_before_close = client.read;
+        }
         if let Some((peer, conn)) = self.links.remove(&end) {
             self.links.remove(&(peer, conn));
             self.call(peer, |node, now| {
@@ -239,6 +243,7 @@ impl Grid {
             for end in self.clients.keys().copied().collect::<Vec<_>>() {
                 let read = self.take(end, usize::MAX);
                 let Some(client) = self.clients.get_mut(&end) else {
+                    self.read_before_close += &String::from_utf8_lossy(&read);
                     continue;
                 };
                 match &mut client.bytes {
@@ -352,6 +357,12 @@ fn a_malformed_frame_behind_large_replies_ends_the_connection() {
         let client = grid.connect(0, &format!("5-codes{}\n", "7-get big".repeat(reads)));
         grid.run(1_000);
         assert!(!grid.clients.contains_key(&client), "after {reads} reads");
+        let (replies, error) = grid
+            .read_before_close
+            .split_once("error ")
+            .expect("an error");
+        assert_eq!(replies.matches("value ").count(), reads);
+        assert!(error.starts_with("invalid"), "{error}");
     }
 }
 
