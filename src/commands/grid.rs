@@ -160,13 +160,14 @@ impl Change {
     fn run(&self) -> Result<ExitCode, Failure> {
         let (Self::Plan(target) | Self::Apply { target, .. }) = self;
         let mut grid = Operator::new(target)?;
-        let (version, steps) = match self {
+        let only_new_entity_types = matches!(
+            self,
             Self::Apply {
                 only_new_entity_types: true,
                 ..
-            } => grid.plan_new_entity_types()?,
-            Self::Apply { .. } | Self::Plan(_) => grid.plan()?,
-        };
+            }
+        );
+        let (version, steps) = grid.first_plan(only_new_entity_types)?;
         if let Self::Plan(_) = self {
             grid.file.warn_of_group_agents();
         }
@@ -183,16 +184,10 @@ impl Change {
         for step in &steps {
             print_line(format_args!("  {step}"))?;
         }
-        let Self::Apply {
-            delete,
-            from,
-            only_new_entity_types,
-            ..
-        } = self
-        else {
+        let Self::Apply { delete, from, .. } = self else {
             return Ok(ExitCode::SUCCESS);
         };
-        if *only_new_entity_types && !steps.iter().all(Step::adds_entity_type) {
+        if only_new_entity_types && !steps.iter().all(Step::adds_entity_type) {
             return Ok(ExitCode::from(3));
         }
         if !delete && steps.iter().any(|step| step.kind == Kind::Delete) {
@@ -226,9 +221,11 @@ fn concurrent_change() -> Failure {
 /// A client that sends an operator's requests to any reachable server of a grid.
 struct Operator {
     file: GridFile,
-    /// The request lines for `--reset`. Cleared once the grid has accepted the change.
+    /// The request lines for the file's agents.
+    agents: String,
+    /// Those for `--reset`. Cleared once the grid has accepted the change.
     resets: String,
-    /// Those for `--add-type`, `--delete-type` and `--only-new-entity-types`.
+    /// Those for `--add-type` and `--delete-type`.
     types: String,
     dialler: Dialler,
     servers: Vec<SocketAddr>,
@@ -269,6 +266,7 @@ impl Operator {
             return Err(failure.at(target.file.display()));
         }
         Ok(Self {
+            agents: file.orders(),
             resets: wants("reset", &target.reset),
             types,
             file,
@@ -361,7 +359,7 @@ impl Operator {
     /// Returns the request lines that describe the desired grid.
     fn orders(&self) -> String {
         let size = format!("@grid want servers {}\n", self.file.servers());
-        size + &self.file.orders() + &self.types + &self.resets
+        size + &self.agents + &self.types + &self.resets
     }
 
     /// Returns the version of the grid's configuration, and the steps that lead from it to the
@@ -374,17 +372,28 @@ impl Operator {
         Ok((version, step::parse(&reply[1..])?))
     }
 
-    /// Like [`plan`](Self::plan), but leaves a difference in voters to the operator, so that it does
-    /// not hold up a deploy. Servers of 0.1.6 can't do that, so they are asked only if it may help.
-    fn plan_new_entity_types(&mut self) -> Result<(u64, Vec<Step>), Failure> {
+    /// Like [`plan`](Self::plan), but first settles which agents keep their voters. All do if only
+    /// entity types are added, so that a difference in voters does not hold up a deploy.
+    fn first_plan(&mut self, only_new_entity_types: bool) -> Result<(u64, Vec<Step>), Failure> {
+        self.agents += &if only_new_entity_types {
+            "@grid want keep-voters\n".to_owned()
+        } else {
+            wants("keep-voters", &self.file.agents_keeping_voters())
+        };
         match self.plan() {
-            Ok((version, steps)) if steps.iter().all(Step::adds_entity_type) => {
-                Ok((version, steps))
+            // Servers of 0.1.6 do not know the item.
+            Err(failure) if failure.message().contains("keep-voters") => {}
+            plan => return plan,
+        }
+        self.agents = self.file.orders();
+        match self.plan() {
+            Ok(plan) if plan.1.iter().all(Step::adds_entity_type) => Ok(plan),
+            // This takes no voters away, because such a plan would be refused.
+            _ if only_new_entity_types => {
+                self.agents = self.file.orders_with_single_voters();
+                self.plan()
             }
-            first => {
-                self.types.push_str("@grid want keep-voters\n");
-                self.plan().or(first)
-            }
+            plan => plan,
         }
     }
 

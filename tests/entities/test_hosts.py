@@ -104,17 +104,20 @@ class Hosts(unittest.TestCase):
         self.assertEqual(app.chatroom(*restore).returncode, 0)
         self.assertEqual(self.attach(code("Lamp")).post("/Lamp/a/add"), (200, 2))
 
-    def test_the_first_type_of_five_servers_has_three_voters(self):
+    def test_the_first_type_of_five_servers_gets_and_keeps_five_voters(self):
         self.serve(5, AUTO_CREATE)
         self.assertEqual(self.attach(code("Lamp")).post("/Lamp/a/add"), (200, 1))
-        self.grid.write(AUTO_CREATE, table("Lamp").replace("voters = 1", "voters = 3"))
-        self.assertIn("nothing to do", self.plan().stdout)
+        for tail in ["", table("Lamp").replace("voters = 1", "voters = 5")]:
+            self.grid.write(AUTO_CREATE, tail)
+            self.assertIn("nothing to do", self.plan().stdout)
 
     def test_only_an_operator_adds_the_voters_that_a_running_grid_lacks(self):
-        self.serve(3, AUTO_CREATE, table("Lamp"))
+        # The voters of `locks` can't change, which must neither block the change nor be reported.
+        tables = table("Lamp") + '[agent.locks]\ntype = "locks"\ndurable = false\nvoters = 1\n'
+        self.serve(3, AUTO_CREATE, tables)
         app = self.attach(code("Lamp"))
         self.assertEqual(app.post("/Lamp/a/add"), (200, 1))
-        self.grid.write(AUTO_CREATE, table("Lamp").replace("voters = 1\n", ""))
+        self.grid.write(AUTO_CREATE, tables.replace("voters = 1\n", ""))
         self.grid.processes[1].terminate()
         self.grid.processes[1].wait()
         self.grid.start(1, "--state", ".", "--log", "error")

@@ -159,6 +159,10 @@ impl AgentTables {
             && (self.zones == other.zones && self.removed == other.removed || !has_agents)
     }
 
+    pub(crate) fn omits_voters(&self, agent: &AgentSpec) -> bool {
+        self.without_voters.contains(&agent.name)
+    }
+
     pub(crate) fn unchecked(&self, types: &[AgentType]) -> Composition {
         let mut composition = Composition {
             types: types.to_vec(),
@@ -171,7 +175,7 @@ impl AgentTables {
             composition.remove_server(*server);
         }
         for (index, agent) in self.agents.iter().enumerate() {
-            if self.without_voters.contains(&agent.name) {
+            if self.omits_voters(agent) {
                 composition.agents[index].voters = composition.default_voters(agent);
             }
         }

@@ -111,7 +111,35 @@ impl GridFile {
     /// their types.
     #[must_use]
     pub fn orders(&self) -> String {
-        let mut orders = self.agents.unchecked(&[]).to_orders();
+        self.orders_for(&self.agents.unchecked(&[]))
+    }
+
+    /// Like [`orders`](Self::orders), but with one voter where the file names none, which is how
+    /// servers of 0.1.6 have read it.
+    #[must_use]
+    pub fn orders_with_single_voters(&self) -> String {
+        let mut composition = self.agents.unchecked(&[]);
+        for agent in &mut composition.agents {
+            if self.agents.omits_voters(agent) {
+                agent.voters = 1;
+            }
+        }
+        self.orders_for(&composition)
+    }
+
+    /// Returns the agents that keep the voters with which they run: the file names none, and those
+    /// of an agent that is not durable can't change.
+    #[must_use]
+    pub fn agents_keeping_voters(&self) -> Vec<String> {
+        let agents = self.agents.unchecked(&[]).agents.into_iter();
+        agents
+            .filter(|agent| !agent.durable && self.agents.omits_voters(agent))
+            .map(|agent| agent.name)
+            .collect()
+    }
+
+    fn orders_for(&self, composition: &Composition) -> String {
+        let mut orders = composition.to_orders();
         if self.auto_creates_types() {
             orders.push_str("@grid want keep-types\n");
         }

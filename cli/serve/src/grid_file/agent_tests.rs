@@ -147,3 +147,20 @@ fn an_agent_has_three_voters_or_one_on_each_server_that_it_may_use() {
     assert_eq!(voters(&removed, "type = 'kv'"), 2);
     assert_eq!(error_of("[agent.talk]\ntype = 'fifo'\n"), "valid");
 }
+
+#[test]
+fn only_omitted_voters_give_way_to_those_of_a_running_grid() {
+    let file = |voters: &str| {
+        let agents = format!(
+            "[agent.a]\ntype = 'kv'\n{voters}\n\
+             [agent.b]\ntype = 'locks'\ndurable = false\n{voters}\n\
+             [agent.c]\ntype = 'locks'\ndurable = false\nvoters = 3\n"
+        );
+        GridFile::parse("grid.toml", &(example(3) + &agents)).unwrap()
+    };
+    assert_eq!(file("").agents_keeping_voters(), ["b"]);
+    assert_eq!(
+        file("").orders_with_single_voters(),
+        file("voters = 1").orders()
+    );
+}

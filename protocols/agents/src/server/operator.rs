@@ -27,6 +27,9 @@ pub(super) const TYPED_STEPS: &str = "typed-steps";
 /// The most entity types after a change. Each has a route to each, so the work of a plan grows with
 /// the square of their number. Even with the shortest names, few more would fit into [`MAX_TABLE`].
 const MAX_ENTITY_TYPES: usize = 400;
+/// The most voters of an entity type that no file describes. Every change gives them to such types
+/// anew, so a smaller number would take replicas away from running grids.
+const MAX_AUTOMATIC_VOTERS: usize = 5;
 
 /// An administrative command. Except for `want` and `trace`, its reply is one line, whose parts are
 /// separated by tabs.
@@ -40,7 +43,8 @@ pub enum Order<'a> {
     ///
     /// The item `keep-types` wants all entity types that the grid has, after which `add-type NAME`
     /// and `delete-type NAME` make exceptions. Those without an `agent` item get default settings.
-    /// The item `keep-voters` leaves every agent that the grid has with its number of voters.
+    /// The item `keep-voters` leaves every agent that the grid has with its number of voters, and
+    /// `keep-voters NAME` does so for one agent.
     Want(&'a str),
     /// `@grid plan`: replies `plan VERSION`, then the steps that lead from that table version to
     /// the desired configuration. Changes nothing. After `@grid want typed-steps`, each step has
@@ -112,7 +116,8 @@ impl Composition {
     fn add_entity_types(&mut self, mut names: Vec<&str>) {
         let mut known: BTreeSet<_> = self.agents.iter().map(|agent| agent.name.clone()).collect();
         names.retain(|name| known.insert(String::from(*name)));
-        let voters = self.default_voters(&AgentSpec::entity_type(""));
+        let servers = (0..self.zones.len() as u32).filter(|id| !self.is_removed(*id));
+        let voters = servers.count().min(MAX_AUTOMATIC_VOTERS) as u32;
         self.agents.extend(names.into_iter().map(|name| AgentSpec {
             voters,
             // An agent without `shards` could never be split.
@@ -185,7 +190,10 @@ impl Planner<'_> {
         let is_setting = |line: &&str| !line.starts_with(RESET) && *line != TYPED_STEPS;
         // Each has its place, since the first agent is the clients' default.
         let mut entity_types = BTreeMap::new();
-        let mut kept_voters = BTreeMap::new();
+        let running = self.groups.directory.table.wanted();
+        let running_voters: BTreeMap<_, _> =
+            running.map(|spec| (&*spec.name, spec.voters)).collect();
+        let mut keeping_voters = BTreeSet::<&str>::new();
         for (number, line) in lines.lines().filter(is_setting).enumerate() {
             if let Some(spec) = line.strip_prefix("agent ") {
                 goal.agents.push(spec.parse::<AgentSpec>()?);
@@ -196,8 +204,9 @@ impl Planner<'_> {
                     entity_types.entry(&*agent.name).or_insert((number, index));
                 }
             } else if line == "keep-voters" {
-                let agents = self.groups.directory.table.wanted();
-                kept_voters.extend(agents.map(|agent| (&agent.name, agent.voters)));
+                keeping_voters.extend(running_voters.keys());
+            } else if let Some(name) = line.strip_prefix("keep-voters ") {
+                keeping_voters.insert(name);
             } else if let Some(name) = line.strip_prefix("add-type ") {
                 entity_types.entry(name).or_insert((number, 0));
             } else if let Some(name) = line.strip_prefix("delete-type ") {
@@ -215,7 +224,9 @@ impl Planner<'_> {
         names.sort_by_key(|name| entity_types[name]);
         goal.add_entity_types(names);
         for agent in &mut goal.agents {
-            agent.voters = *kept_voters.get(&agent.name).unwrap_or(&agent.voters);
+            if keeping_voters.contains(&*agent.name) {
+                agent.voters = *running_voters.get(&*agent.name).unwrap_or(&agent.voters);
+            }
         }
         goal.check_entity_routes()?;
         goal.check_shard_count()?;

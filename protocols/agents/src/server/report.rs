@@ -113,6 +113,8 @@ impl Report<'_> {
     /// gives them, each as `NAME:ACTUAL/WANTED`, if there are any.
     fn describe_missing_voters(&self) -> String {
         let running = self.groups.directory.table.wanted();
+        // No change can add voters to the others.
+        let running = running.filter(|spec| spec.durable);
         let running: BTreeMap<_, _> = running.map(|spec| (&spec.name, spec.voters)).collect();
         let short = self.groups.setup.file.agents.iter().filter_map(|spec| {
             let voters = *running.get(&spec.name)?;
