@@ -149,8 +149,10 @@ impl<'a> BurstCheck<'a> {
         }
         let answered = CALLS as usize - self.unanswered.len();
         let ahead = self.results.saturating_sub(answered) * self.result.len();
+        // A supervisor stops only after the result that reaches its limit.
+        let unlogged = MAX_UNLOGGED.next_multiple_of(self.result.len());
         // As much again may be on its way to the client. After a takeover, calls run twice.
-        if ahead > 2 * usize::from(self.hosts) * MAX_UNLOGGED && !self.has_hung {
+        if ahead > 2 * usize::from(self.hosts) * unlogged && !self.has_hung {
             let text = format!("{ahead} bytes of results wait in the servers");
             return violated("bounded", text);
         }

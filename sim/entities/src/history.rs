@@ -94,6 +94,8 @@ pub(crate) struct History {
     /// Whether the plan sets a quota, and whether the operator has begun to lift it.
     pub(crate) has_quota: bool,
     pub(crate) is_quota_lifted: bool,
+    /// Whether the plan fills a disk that reports its free space, so that servers may refuse calls.
+    pub(crate) may_be_low_on_disk: bool,
     /// The most bytes that `show` has reported for a shard without room, as an operator reads them.
     pub(crate) largest_shard: usize,
     /// The bytes of events that an entity retains, for each type whose agent says so.

@@ -12,7 +12,7 @@ use crate::burst::BurstCheck;
 use crate::clients::Clients;
 use crate::directive::{Directive, Fault, Span};
 use crate::endless::{CUT_AT_HORIZON, Rounds};
-use crate::grid::{FlawedGrid, Grid, HORIZON, QUOTA};
+use crate::grid::{FREE_SPACE, FlawedGrid, Grid, HORIZON, QUOTA};
 use crate::history::{Entry, Feed, History};
 use crate::message::Target;
 use crate::narration::Narration;
@@ -77,6 +77,9 @@ pub(crate) fn simulate(
     history.feed = feed;
     history.narration = recorder.is_some().then(Narration::default);
     history.has_quota = plan.notes.contains_key(QUOTA.name);
+    let mut changes = plan.events.iter().map(|event| &event.change);
+    history.may_be_low_on_disk = plan.notes.contains_key(FREE_SPACE.name)
+        && changes.any(|change| matches!(change, Change::Disk(_, DiskFault::Full(true))));
     history.retained_bytes = grid.retained_bytes();
     history.rollout = Rollout::new(plan);
     history.rounds = Rounds::new(plan)?;

@@ -108,6 +108,11 @@ impl Oracle {
                 }
             } else if history.is_feed(entity) {
                 check_feed_call(history, unexplained, call, reply)?;
+            } else if history.may_be_low_on_disk && code == "full" {
+                // Only an earlier attempt may have run. Any other run stays unexplained.
+                if request.attempts > 1 && unexplained.remove(call).is_some() {
+                    self.excuse("true-reply", FULL_ATTEMPT, history);
+                }
             } else if code == "full" && matches!(&*call.target.handler, "read" | "delete" | PEEK) {
                 return violated("quota", format!("{call} got `full`, but stores nothing"));
             } else if history.has_quota && code == "full" {
