@@ -178,16 +178,42 @@ class WithoutWorkers(Case):
             self.assertEqual(self.exported(), sorted(new))
             old = new
 
+    def test_an_incomplete_export_is_refused_but_a_filtered_one_is_not(self) -> None:
+        self.serve("Purse")
+        rows = [state("a", "{}"), item("a", "x", 1), state("b", '{"x":"é"}')]
+        end = '{"kind":"end","complete":true,"lines":3}'
+        self.assertIn("lacks some shards", self.load([*rows, end.replace("true", "false")], status=1)[1])
+        for lines in rows[1:], rows[::2], [], [*rows[:1], *rows]:
+            self.assertRegex(self.load([*lines, end], status=1)[1], f"has {len(lines)} lines?, but .* counts 3")
+        last = rows[-1].encode()
+        for length in range(1, len(last), 7):
+            _, errors = self.entity("import", data=f"{rows[0]}\n".encode() + last[:length], status=1)
+            self.assertIn("ends in the middle of line 2", errors)
+        self.assertEqual(self.exported(), [])
+        self.assertIn("1 added", self.load(rows[:2])[0])
+        self.assertIn("1 added", self.load([*rows, end, *rows, end])[0])
+
+    def test_an_export_that_was_killed_is_refused(self) -> None:
+        self.serve("Purse")
+        # The export can't finish, since a pipe holds far less. It writes these lines one at a time.
+        self.load([state(str(number), f'{{"x":"{number:0>10000}"}}') for number in range(200)])
+        command = [program(), "entity", "export", "--grid", self.grid]
+        with subprocess.Popen(command, env=ENVIRONMENT, stdout=subprocess.PIPE) as export:
+            assert export.stdout
+            data = export.stdout.readline()
+            export.kill()
+            data += export.stdout.read()
+        self.assertIn("ends in the middle of line", self.entity("import", data=data, status=1)[1])
+
     def test_only_a_complete_input_deletes_anything(self) -> None:
         self.serve("Purse")
         rows = [state("a", "{}"), item("a", "x", 1), item("a", "y", 1), item("a", "x", 1, map_name="other"),
                 state("a b", "{}"), item("a b", "x", 1), state("c", "{}")]
         self.load(rows)
         counted = f'{{"kind":"end","complete":true,"lines":{len(rows)}}}'
-        ends = [[], [counted], [END.replace("true", "false")], ['{"kind":"end","complete":true,"lines":0}']]
         for lost in range(len(rows) - 1):
             cut = [*rows[:lost], *rows[lost + 1:-1], state("c", '{"new":1}')]
-            _, errors = self.load([*cut, *ends[lost % len(ends)]], "--overwrite", status=1)
+            _, errors = self.load(cut, "--overwrite", status=1)
             self.assertIn("--overwrite would delete", errors)
         self.assertEqual(self.exported(), sorted(rows))
 

@@ -220,6 +220,9 @@ fn unprintable(error: io::Error) -> Failure {
 }
 
 /// Standard output as a file, which can be synced and hides no error.
+///
+/// A line's closing brace is written together with the next line. An export that fails or is killed
+/// thus ends in the middle of a line, and no reader takes it for one that was filtered on purpose.
 struct Output {
     file: BufWriter<File>,
     is_terminal: bool,
@@ -241,13 +244,17 @@ impl Output {
         if self.is_terminal {
             line = escape_json(&line);
         }
-        line.push('\n');
+        line.pop();
+        if self.lines > 0 {
+            line.insert_str(0, "}\n");
+        }
         self.lines += 1;
         self.file.write_all(line.as_bytes())
     }
 
     fn finish(mut self, last: Object) -> io::Result<()> {
         self.print(last)?;
+        self.file.write_all(b"}\n")?;
         let file = self.file.into_inner()?;
         // Some file systems report a full disk only now.
         if file.metadata()?.is_file() {

@@ -17,7 +17,7 @@ use chatroom_entity_protocol::limits::MAX_MAPS;
 use chatroom_host::failure::Failure;
 use chatroom_host::output::{print_error, print_line};
 use clap::Args;
-use lines::{End, Line, Row, read_line};
+use lines::{End, Line, Row, is_cut, read_line};
 use sender::{Sender, Totals};
 use sorter::Sorter;
 use std::collections::{BTreeMap, BTreeSet};
@@ -52,7 +52,8 @@ INPUT
 
     An item may have a `version`, which is 1 by default. Values are stored as written, without
     white space. Keep the `marks` that an exported line has. For each entity that it mentions, the
-    input must contain all of that entity's lines.
+    input must contain all of that entity's lines. An `end` line is optional, but if it says that
+    the export is incomplete, or counts another number of lines, nothing is imported.
 
     Events, timers, pending work and dead letters can't be imported. If the input has any, nothing
     is imported unless you pass --drop-pending.
@@ -99,16 +100,16 @@ impl Import {
         input.read(&client, &mut self.open()?)?;
         let entities = input.check_entities()?;
         input.mistakes.check()?;
+        input.check_end()?;
         if !self.drop_pending {
             input.check_pending()?;
         }
-        if let Some(doubt) = input.doubt() {
+        if input.end.is_none() {
             if self.overwrite {
-                input.check_deletions(&client, &self.client, &doubt)?;
+                input.check_deletions(&client, &self.client)?;
             }
             print_error(
-                format!("note: {doubt}. If it is an export, it was filtered or cut short\n")
-                    .as_bytes(),
+                b"note: the input has no `end` line. If it is an export, it was filtered or cut short\n",
             );
         }
 
@@ -190,6 +191,14 @@ impl Input {
                     self.lines += 1;
                 }
                 Ok(Line::End(end)) => self.add_end(end),
+                Err(_) if is_cut(&bytes) => {
+                    return Err(Failure::denied(
+                        format!(
+                            "nothing was imported: the input ends in the middle of line {number}"
+                        ),
+                        "it was cut short; export it or copy it again",
+                    ));
+                }
                 Err(reason) => self.mistakes.add(number, &reason),
             }
             progress.report(|| format!("read {number} lines"));

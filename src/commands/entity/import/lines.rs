@@ -37,6 +37,13 @@ pub(super) fn read_line(source: &mut dyn BufRead, line: &mut Vec<u8>) -> io::Res
     Ok(!line.is_empty())
 }
 
+/// Returns whether the input has ended within the JSON of this line.
+pub(super) fn is_cut(line: &[u8]) -> bool {
+    line.len() <= MAX_LINE
+        && !line.ends_with(b"\n")
+        && serde_json::from_slice::<IgnoredAny>(line).is_err_and(|error| error.is_eof())
+}
+
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Line {
     Blank,

@@ -25,19 +25,27 @@ impl Input {
         self.end = Some(end);
     }
 
-    /// Returns why the input may lack lines, unless it is known to be complete.
-    pub(super) fn doubt(&self) -> Option<String> {
+    /// Fails if the input is not the whole export that its `end` line describes.
+    pub(super) fn check_end(&self) -> Result<(), Failure> {
         let Some(end) = &self.end else {
-            return Some("the input has no `end` line".into());
+            return Ok(());
         };
         if !end.is_complete {
-            return Some("the input's `end` line says that it is incomplete".into());
+            return Err(Failure::denied(
+                "nothing was imported: the `end` line says that the export lacks some shards",
+                "export again while all shards are up, or from another backup; to import only these lines, remove the `end` line",
+            ));
         }
-        let expected = end.lines.filter(|lines| *lines != self.lines)?;
-        let found = counted(self.lines, "line");
-        Some(format!(
-            "the input has {found}, but its `end` line counts {expected}"
-        ))
+        if let Some(expected) = end.lines.filter(|lines| *lines != self.lines) {
+            let found = counted(self.lines, "line");
+            return Err(Failure::denied(
+                format!(
+                    "nothing was imported: the input has {found}, but its `end` line counts {expected}"
+                ),
+                "export it or copy it again; if you have removed or added lines on purpose, remove the `end` line too",
+            ));
+        }
+        Ok(())
     }
 
     pub(super) fn describe_others(&self) -> String {
@@ -79,13 +87,11 @@ impl Input {
         Ok(false)
     }
 
-    /// Fails if an entity of the input has a stored state or item that the input lacks. `doubt` says
-    /// why that may be an accident.
+    /// Fails if an entity of the input has a stored state or item that the input lacks.
     pub(super) fn check_deletions(
         &mut self,
         client: &Entities,
         options: &ClientOptions,
-        doubt: &str,
     ) -> Result<(), Failure> {
         if !self.may_delete(client)? {
             return Ok(());
@@ -104,7 +110,7 @@ impl Input {
             let after = place(next.as_deref().unwrap_or_default());
             let is_imported = wanted[..2] == after[..2] || wanted[..2] == place(&before)[..2];
             if is_imported && wanted != after {
-                return Err(deletion(&Row::decode(&text), doubt));
+                return Err(deletion(&Row::decode(&text)));
             }
         }
         Ok(())
@@ -175,7 +181,7 @@ fn stored_rows(options: &ClientOptions) -> Result<Sorter, Failure> {
     Ok(rows)
 }
 
-fn deletion(row: &Row<'_>, doubt: &str) -> Failure {
+fn deletion(row: &Row<'_>) -> Failure {
     let Row {
         entity_type,
         key,
@@ -190,8 +196,8 @@ fn deletion(row: &Row<'_>, doubt: &str) -> Failure {
     };
     Failure::denied(
         escape_untrusted(&format!(
-            "nothing was imported: --overwrite would delete {what} of {entity_type} {key}, and {doubt}"
+            "nothing was imported: --overwrite would delete {what} of {entity_type} {key}, and the input has no `end` line"
         )),
-        r#"export again; or, if the input is complete, make {"kind":"end","complete":true} its only `end` line"#,
+        r#"export again; or, if the input is complete, add the line {"kind":"end","complete":true}"#,
     )
 }
