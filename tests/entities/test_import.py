@@ -5,6 +5,8 @@ import json
 import random
 import subprocess
 import unittest
+from typing import Any
+from unittest.mock import ANY
 
 from tests.entities.large_import import check_round_trip
 from tests.support import ENVIRONMENT, ROOT, Servers, program
@@ -31,6 +33,14 @@ class Purse:
 
     def read(self, ctx) -> dict[str, int]:
         return dict(self.notes.items())
+
+    def plan(self, ctx) -> None:
+        self.cents = 1
+        ctx.after(86400).add(low=1, high=2)
+        ctx.publish({"b": 1, "a": "é"})
+
+    def add(self, ctx, low: int, high: int) -> None:
+        self.cents += low + high
 
     def linger(self, ctx) -> int:
         pathlib.Path("began").touch()
@@ -224,13 +234,19 @@ class WithoutWorkers(Case):
 
     def test_what_cannot_be_imported_is_dropped_only_on_request(self) -> None:
         self.serve("Purse")
-        end = '{"kind":"end","complete":true,"format":2}'
+        old = '{"kind":"end","complete":true,"date":"2027-01-05T11:25:13.749Z"}'
+        end = old.replace("}", ',"format":2}')
         for kind in "event", "call", "timer", "send", "task", "ask", "deferred", "dead_letter":
-            for key, ending in ("a", [END]), ("stateless", [end]), ("stateless", []):
+            for key, ending in ("a", [old]), ("stateless", [end]), ("stateless", [END]), ("stateless", []):
                 lines = [state("a", "{}"), json.dumps({"kind": kind, "type": "Purse", "key": key}), *ending]
                 self.assertIn("--drop-pending", self.load(lines, status=1)[1])
         self.assertEqual(self.exported(), [])
         self.assertIn("1 added", self.load(lines, "--drop-pending")[0])
+
+        timer = '{"kind":"timer","type":"Purse","key":"stateless","handler":"expire"}'
+        output, errors = self.load([state("z", "{}"), timer, old])
+        self.assertIn("Purse stateless: timer expire\nwarning: ", errors)
+        self.assertIn("Not imported: timer (1 line)", output)
 
     def test_a_full_shard_stops_the_import_until_it_has_room(self):
         self.serve("Purse", settings='attrs = { quota = "10KiB" }')
@@ -270,6 +286,29 @@ class WithWorkers(Case):
         self.load([state("new", '{"euros":7}')], "--overwrite")
         self.assertEqual(self.entity("find", "Purse", "cents=500")[0].split(), ["old"])
         self.assertEqual(self.entity("find", "Purse", "cents=700")[0].split(), ["new"])
+
+    def test_work_that_the_grid_has_is_not_lost(self) -> None:
+        self.entity("call", "Purse", "a", "plan")
+
+        def export() -> dict[str, dict[str, Any]]:
+            return {row["kind"]: row for row in map(json.loads, self.entity("export")[0].splitlines())}
+
+        rows = export()
+        self.assertEqual(set(rows), {"state", "timer", "event", "end"})
+        rows["state"]["value"]["cents"] = 7
+        rows["timer"]["due_in_ms"] += 5_000
+        lines = [json.dumps(row, sort_keys=True) for row in rows.values()]
+        self.assertEqual(self.load(lines, "--overwrite")[0], "Entities: 0 added, 1 replaced, 0 unchanged, 0 skipped.\n")
+        after = export()
+        self.assertEqual(after["state"], rows["state"])
+        self.assertEqual(after["event"], rows["event"])
+        self.assertEqual(after["timer"], {**rows["timer"], "due_in_ms": ANY})
+
+        for change in {}, {"key": "b"}, {"name": "other"}, {"handler": "read"}, {"arguments": {"low": 1, "high": 3}}:
+            # One stored timer can't stand for two lines.
+            timers = [{**rows["timer"], **change}] * (1 if change else 2)
+            _, errors = self.load(map(json.dumps, [rows["state"], rows["event"], *timers]), "--overwrite", status=1)
+            self.assertIn("would be lost: timer (1 line)\n", errors)
 
     def test_a_running_call_runs_again_on_the_imported_state(self):
         call = self.entity("call", "--no-wait", "Purse", "a", "linger")[0].strip()

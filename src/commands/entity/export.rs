@@ -16,7 +16,7 @@ use crate::commands::backup::EntityBackup;
 use crate::commands::client_options::ClientOptions;
 use crate::people::escape::{escape_json, escape_untrusted};
 use chatroom_agents::backup::Manifest;
-use chatroom_agents::backup::saved::SavedEntities;
+use chatroom_agents::backup::saved::{Entry, SavedEntities};
 use chatroom_host::failure::Failure;
 use chatroom_host::output::print_error;
 use clap::Args;
@@ -197,6 +197,16 @@ impl Export {
             ),
         }
     }
+}
+
+/// Passes the lines that an export has for an entry to `take`.
+pub(super) fn for_each_line(
+    entity_type: &str,
+    key: &str,
+    entry: Entry<'_>,
+    mut take: impl FnMut(&str) -> io::Result<()>,
+) -> io::Result<()> {
+    lines::describe(entity_type, key, entry, |line| take(&line.finish()))
 }
 
 fn report_progress(lines: u64, read: u64, size: u64) {

@@ -6,6 +6,7 @@
 
 mod lines;
 mod losses;
+mod pending;
 mod sender;
 mod sorter;
 
@@ -18,9 +19,10 @@ use chatroom_host::failure::Failure;
 use chatroom_host::output::{print_error, print_line};
 use clap::Args;
 use lines::{End, Line, Row, is_cut, read_line};
+use pending::Kinds;
 use sender::{Sender, Totals};
 use sorter::Sorter;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, IsTerminal};
 use std::path::PathBuf;
@@ -28,7 +30,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
-/// How many bad lines are described. Further ones are only counted.
+/// How many bad or lost lines are described. Further ones are only counted.
 const MAX_DESCRIBED: u64 = 20;
 
 /// Load states and map items from JSON Lines. With TLS, this needs the role `admin`.
@@ -41,8 +43,7 @@ const MAX_DESCRIBED: u64 = 20;
 #[command(after_long_help = "\
 EXAMPLE
     chatroom entity import all.jsonl
-    chatroom entity export --from monday.backup Customer ann > ann.jsonl
-    chatroom entity import --overwrite --drop-pending ann.jsonl
+    chatroom entity export --from monday.backup Customer ann | chatroom entity import --overwrite
 
 INPUT
     The input has the format of `chatroom entity export`. Lines may be in any order:
@@ -55,8 +56,8 @@ INPUT
     input must contain all of that entity's lines. An `end` line is optional, but if it says that
     the export is incomplete, or counts another number of lines, nothing is imported.
 
-    Events, timers, pending work and dead letters can't be imported. If the input has any, nothing
-    is imported unless you pass --drop-pending.
+    Events, timers, pending work and dead letters can't be imported. If the input has any that the
+    grid lacks, nothing is imported unless you pass --drop-pending.
 
 EXIT STATUS
     0  every entity in the input now has the given state and items
@@ -73,7 +74,7 @@ pub(super) struct Import {
     #[arg(long)]
     overwrite: bool,
     /// Import the states and items even if the input also has events, timers, pending work or dead
-    /// letters, and leave those out.
+    /// letters that the grid lacks, and leave those out.
     #[arg(long)]
     drop_pending: bool,
     #[command(flatten)]
@@ -101,9 +102,11 @@ impl Import {
         let entities = input.check_entities()?;
         input.mistakes.check()?;
         input.check_end()?;
-        if !self.drop_pending {
-            input.check_pending()?;
-        }
+        let left_out = if self.drop_pending {
+            input.others.clone()
+        } else {
+            input.check_pending(&self.client)?
+        };
         if input.end.is_none() {
             if self.overwrite {
                 input.check_deletions(&client, &self.client)?;
@@ -124,8 +127,8 @@ impl Import {
         } else {
             print_line(format_args!("Entities: {totals}."))?;
         }
-        if !input.others.is_empty() {
-            print_line(format_args!("Not imported: {}.", input.describe_others()))?;
+        if !left_out.is_empty() {
+            print_line(format_args!("Not imported: {left_out}."))?;
         }
         if totals.skipped > 0 {
             let message = format!("skipped {} with other data", counted(totals.skipped, "key"));
@@ -156,9 +159,9 @@ struct Input {
     /// An encoded [`Row`] for each state and item.
     rows: Sorter,
     /// The number of lines of each kind that is not imported.
-    others: BTreeMap<&'static str, u64>,
-    /// The entity of each such line.
-    owners: Sorter,
+    others: Kinds,
+    /// The identity of each such line.
+    pending: Sorter,
     /// The number of lines, apart from blank ones and those of the kind `end`.
     lines: u64,
     /// The sum of all lines of the kind `end`, since exports may have been concatenated.
@@ -185,9 +188,9 @@ impl Input {
                     self.rows.push(row).map_err(unsortable)?;
                     self.lines += 1;
                 }
-                Ok(Line::Other { kind, entity }) => {
-                    *self.others.entry(kind).or_default() += 1;
-                    self.owners.push(entity).map_err(unsortable)?;
+                Ok(Line::Other { kind, identity }) => {
+                    self.others.add(kind);
+                    self.pending.push(identity).map_err(unsortable)?;
                     self.lines += 1;
                 }
                 Ok(Line::End(end)) => self.add_end(end),

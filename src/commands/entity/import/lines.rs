@@ -7,9 +7,11 @@ use chatroom_entity_protocol::{Fields, is_name};
 use serde::de::{
     self, Deserialize, DeserializeOwned, Deserializer, IgnoredAny, MapAccess, Visitor,
 };
+use serde_json::Value;
 use serde_json::value::RawValue;
 use std::collections::BTreeMap;
 use std::fmt;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io::{self, BufRead, Read};
 use std::num::NonZeroU32;
 
@@ -25,6 +27,23 @@ const OTHER_KINDS: [&str; 8] = [
     "ask",
     "deferred",
     "dead_letter",
+];
+/// The fields that tell such lines apart, and do not change while the work waits.
+const LASTING_FIELDS: [&str; 14] = [
+    "id",
+    "number",
+    "name",
+    "handler",
+    "arguments",
+    "arguments_text",
+    "value",
+    "value_text",
+    "to",
+    "route",
+    "message",
+    "date",
+    "schedule",
+    "zone",
 ];
 
 /// Reads the next line, or as much of it as shows that it is too long. Returns whether there was one.
@@ -52,8 +71,9 @@ pub(super) enum Line {
     /// A line that can't be imported.
     Other {
         kind: &'static str,
-        /// Its type and key, as a [`Row`] begins.
-        entity: String,
+        /// Its type, key, kind, handler and a hash, with tabs between them. Two exports give the
+        /// same identity to the same piece of work.
+        identity: String,
     },
     End(End),
 }
@@ -64,7 +84,8 @@ pub(super) struct End {
     pub(super) is_complete: bool,
     /// How many other lines the export has. Input that was written by hand need not say.
     pub(super) lines: Option<u64>,
-    pub(super) has_format: bool,
+    /// Whether 0.1.6 or an earlier release wrote it.
+    pub(super) is_old: bool,
 }
 
 impl Line {
@@ -89,12 +110,12 @@ impl Line {
             "end" => Ok(Self::End(End {
                 is_complete: object.take("complete", "true or false")?,
                 lines: object.take_optional("lines", "a whole number")?,
-                has_format: object.0.contains_key("format"),
+                is_old: object.0.contains_key("date") && !object.0.contains_key("format"),
             })),
             _ => match OTHER_KINDS.into_iter().find(|other| *other == kind) {
                 Some(kind) => Ok(Self::Other {
                     kind,
-                    entity: [object.take_name("type")?, object.take_name("key")?].join("\t"),
+                    identity: object.into_identity(kind)?,
                 }),
                 None => Err(format!(
                     "`kind` is {:?}: expected \"state\", \"item\" or another kind of an export",
@@ -232,6 +253,25 @@ impl<'a> Object<'a> {
             ));
         }
         Ok(marks)
+    }
+
+    fn into_identity(mut self, kind: &str) -> Result<String, String> {
+        let entity_type = self.take_name("type")?;
+        let key = self.take_name("key")?;
+        // The date of a schedule is that of its next run.
+        if self.0.contains_key("schedule") {
+            self.0.remove("date");
+        }
+        let mut hasher = DefaultHasher::new();
+        for name in LASTING_FIELDS {
+            // A JSON tool may have changed the spaces, the escapes and the order of members.
+            let text = self.0.get(name).map_or("null", |value| value.get());
+            let value = serde_json::from_str::<Value>(text);
+            value.map_err(|_| text).hash(&mut hasher);
+        }
+        let handler = self.take_name("handler").unwrap_or_default();
+        let hash = hasher.finish();
+        Ok(format!("{entity_type}\t{key}\t{kind}\t{handler}\t{hash}"))
     }
 
     fn into_row(mut self, kind: &str, line: u64) -> Result<String, String> {

@@ -10,13 +10,13 @@ use crate::people::escape::escape_untrusted;
 use chatroom_agents::backup::saved::{Entry, SavedEntities};
 use chatroom_client::entities::Entities;
 use chatroom_host::failure::Failure;
-use std::cmp::Ordering;
+use std::io;
 
 impl Input {
     pub(super) fn add_end(&mut self, mut end: End) {
         if let Some(earlier) = &self.end {
             end.is_complete &= earlier.is_complete;
-            end.has_format |= earlier.has_format;
+            end.is_old &= earlier.is_old;
             end.lines = end
                 .lines
                 .zip(earlier.lines)
@@ -48,45 +48,6 @@ impl Input {
         Ok(())
     }
 
-    pub(super) fn describe_others(&self) -> String {
-        let kinds = self.others.iter();
-        let kinds = kinds.map(|(kind, count)| format!("{kind} ({})", counted(*count, "line")));
-        kinds.collect::<Vec<_>>().join(", ")
-    }
-
-    /// Fails if the input has lines that can't be imported.
-    pub(super) fn check_pending(&mut self) -> Result<(), Failure> {
-        // Stored exports of 0.1.6 must load without an option, unless that would part a state or
-        // items from their pending work.
-        let is_old = self.end.as_ref().is_some_and(|end| !end.has_format);
-        if self.others.is_empty() || (is_old && !self.has_data_of_an_owner()?) {
-            return Ok(());
-        }
-        Err(Failure::denied(
-            format!(
-                "nothing was imported, since these would be lost: {}",
-                self.describe_others()
-            ),
-            "--drop-pending imports the states and items without them; a backup restores everything",
-        ))
-    }
-
-    fn has_data_of_an_owner(&mut self) -> Result<bool, Failure> {
-        let mut owners = self.owners.sorted().map_err(unsortable)?;
-        let mut owner = owners.next().transpose().map_err(unsortable)?;
-        for text in self.rows.sorted().map_err(unsortable)? {
-            let text = text.map_err(unsortable)?;
-            while let Some(entity) = &owner {
-                match place(entity)[..2].cmp(&place(&text)[..2]) {
-                    Ordering::Less => owner = owners.next().transpose().map_err(unsortable)?,
-                    Ordering::Equal => return Ok(true),
-                    Ordering::Greater => break,
-                }
-            }
-        }
-        Ok(false)
-    }
-
     /// Fails if an entity of the input has a stored state or item that the input lacks.
     pub(super) fn check_deletions(
         &mut self,
@@ -96,7 +57,7 @@ impl Input {
         if !self.may_delete(client)? {
             return Ok(());
         }
-        let mut stored = stored_rows(options)?;
+        let mut stored = list_stored(options, push_place)?;
         let mut rows = self.rows.sorted().map_err(unsortable)?;
         let mut before = String::new();
         let mut next = rows.next().transpose().map_err(unsortable)?;
@@ -142,17 +103,32 @@ impl Input {
 }
 
 /// Returns the fields by which encoded rows are sorted. The first two name the entity.
-fn place(text: &str) -> [&str; 4] {
+pub(super) fn place(text: &str) -> [&str; 4] {
     let row = Row::decode(text);
     [row.entity_type, row.key, row.map, row.item]
 }
 
-/// Returns a row without a value for each state and item of the grid.
-fn stored_rows(options: &ClientOptions) -> Result<Sorter, Failure> {
+/// Adds a row without a value, if the entry is a state or an item.
+fn push_place(rows: &mut Sorter, entity_type: &str, key: &str, entry: Entry<'_>) -> io::Result<()> {
+    let (map, item) = match entry {
+        Entry::State(_) => ("", ""),
+        Entry::Item { map, key, .. } => (map, key),
+        Entry::Event { .. } | Entry::Timer(_) | Entry::DeadLetter(_) | Entry::Work(_) | _ => {
+            return Ok(());
+        }
+    };
+    rows.push([entity_type, key, map, item].join("\t"))
+}
+
+/// Returns the rows that `push` adds for the entries of a fresh backup of the grid.
+pub(super) fn list_stored(
+    options: &ClientOptions,
+    push: fn(&mut Sorter, &str, &str, Entry<'_>) -> io::Result<()>,
+) -> Result<Sorter, Failure> {
     let unusable = |why: &str| {
         Failure::denied(
             escape_untrusted(&format!(
-                "can't tell what --overwrite would delete: the grid's backup {why}"
+                "can't tell what the import would lose: the grid's backup {why}"
             )),
             "`chatroom status` shows which servers are up",
         )
@@ -164,16 +140,7 @@ fn stored_rows(options: &ClientOptions) -> Result<Sorter, Failure> {
     let mut rows = Sorter::default();
     let listed = backup.read(|manifest, parts| {
         SavedEntities::export(manifest, parts, |entity_type, key, entry| {
-            let (map, item) = match entry {
-                Entry::State(_) => ("", ""),
-                Entry::Item { map, key, .. } => (map, key),
-                Entry::Event { .. }
-                | Entry::Timer(_)
-                | Entry::DeadLetter(_)
-                | Entry::Work(_)
-                | _ => return Ok(()),
-            };
-            let pushed = rows.push([entity_type, key, map, item].join("\t"));
+            let pushed = push(&mut rows, entity_type, key, entry);
             pushed.map_err(|error| format!("can't be sorted in $TMPDIR: {error}"))
         })
     })?;
