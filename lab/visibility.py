@@ -7,6 +7,7 @@ import os
 import re
 import stat
 import sys
+from itertools import chain, islice
 
 from chatroom_lab.master_constants import HERE
 
@@ -53,7 +54,7 @@ TOOLCHAINS = {"clang": (), "gcc": (), "ghc": (), "go": ("go.env", "pkg", "src", 
 # These files name mirrors, but may also hold the passwords for them.
 SETTINGS = re.compile(r"/(\.gemrc|\.npmrc|config|config\.toml|go/env|pip\.conf|settings\.xml)$")
 COMMENTS = re.compile(r"(?s)<!--.*?-->")
-SECRET_NAME = re.compile(r"(?i)auth(?!or\b)|cookie|credential|header|key|pass|secret|token|_(pat|pw|pwd)\b")
+SECRET_NAME = re.compile(r"(?i)auth(?!or\b)|cookie|credential|header|key|pass|secret|token|webhook|_(pat|pw|pwd)\b")
 SECRET_VALUE = re.compile(r"(?i)://[^/\s]*@|(password|secret|token)=")
 FREE_FORM = re.compile(r"\[env\b|<properties|<server>")     # sections in which a secret may have any name
 
@@ -108,21 +109,24 @@ def may_hold_credentials(path):     # type: (str) -> bool
 
 
 def private_settings():     # type: () -> Iterator[str]
-    """Yields what only privileged users may read in /etc, since the teacher may be root."""
-    for folder, folders, files in os.walk("/etc"):
+    """Yields the settings and the folders of /opt that only privileged users may read, since the teacher may be root."""
+    for folder, folders, files in chain(os.walk("/etc"), os.walk("/usr/local/etc"), islice(os.walk("/opt"), 1)):
         for name in folders + files:
             path = os.path.join(folder, name)
             if os.access(path, os.R_OK) and not os.lstat(path).st_mode & stat.S_IROTH:
                 yield path
 
 
-def closed_places():    # type: () -> list[str]
+def closed_places(cases):    # type: (str) -> list[str]
     """Returns the places of which a submission sees only what is listed."""
     tops = [os.sep + name for name in os.listdir(os.sep)]
     found = [top for top in tops if top not in SYSTEM and not os.path.islink(top)]
     # The teacher may also work, or keep credentials, among the system's folders.
     own = [os.getcwd(), HERE] + listed("CARGO_HOME") + listed("GRADLE_USER_HOME")
     found += [path for path in own if os.path.realpath(path).startswith(("/opt/", "/usr/local/", "/usr/src/"))]
+    # A course keeps its marks beside the folder of one lab.
+    courses = [path for path in map(os.path.realpath, (os.getcwd(), cases)) if is_within(path, "/opt")]
+    found += [os.sep.join(path.split(os.sep)[:3]) for path in courses]
     return found + list(private_settings())
 
 
@@ -132,7 +136,7 @@ class View(object):
     def __init__(self, hidden, options):    # type: (list[str], Namespace) -> None
         """`hidden` has the paths that stay hidden even inside a toolchain."""
         self.hidden = hidden
-        self.closed = closed_places()
+        self.closed = closed_places(options.dir)
         self.shared_variables = options.share_env
         home = users_home()
         secrets = [path for path in map(os.path.realpath, hidden) if path == home or not is_within(home, path)]

@@ -102,6 +102,20 @@ class Homes(Bench):
         self.check_marking('rm ~/a*/drive/mounted; test -z "$(grep -rs the-secre[t] ~ /tmp/.layers)"',
                            ["unshare", "-rm", "sh", "-ec", script, "-"], ["--hide=hidden", "--share=home"])
 
+    @unittest.skipUnless(possible("-rm"), "this machine allows no namespaces")
+    @unittest.skipIf(os.path.realpath(sys.executable).startswith("/opt/"), "the test replaces /opt")
+    def test_a_course_and_private_folders_in_opt_are_not_toolchains(self):
+        script = """mount -t tmpfs -o mode=755 none /opt
+                    mkdir -p /opt/course/lab1 /opt/tool
+                    mkdir -m 700 /opt/keys
+                    touch /opt/course/marks.csv /opt/keys/id /opt/tool/library
+                    mount --rbind . /opt/course/lab1
+                    cd /opt/course/lab1
+                    exec "$@" """
+        self.check_marking("test -e /opt/tool/library -a ! -e /opt/course/marks.csv -a ! -e /opt/keys/id",
+                           ["unshare", "-rm", "sh", "-ec", script, "-"], ["--share", self.home + "/.toolchain"],
+                           checks_build=True)
+
     def check_view(self):
         elsewhere = self.path("elsewhere")
         private = ["marks.csv", "home/.ssh/id", "home/.cargo/credentials.toml", "home/.gradle/gradle.properties",
