@@ -146,7 +146,9 @@ impl Pool {
         let mut queues = [&self.culprits, &self.slow_calls].into_iter();
         let is_empty =
             queues.all(VecDeque::is_empty) && self.fresh.is_empty() && self.suspects.is_empty();
-        is_empty && self.workers.values().all(Worker::is_idle)
+        is_empty
+            && !self.claims.receipts.holds_results()
+            && self.workers.values().all(Worker::is_idle)
     }
 
     /// Returns how soon the next [`tick`](Self::tick) is due.
@@ -183,8 +185,8 @@ impl Pool {
     }
 
     /// Handles a server's answer to [`Io::ask_receipt`].
-    pub(crate) fn handle_receipt(&mut self, claim: Claim) {
-        self.claims.receipts.receive(claim);
+    pub(crate) fn handle_receipt(&mut self, io: &mut impl Io, claim: Claim) {
+        self.claims.receipts.receive(io, claim);
     }
 
     /// Hands a task back soon, unless it has begun.
@@ -242,7 +244,7 @@ impl Pool {
 
     /// Forgets the waiting tasks of a closed connection, which the server hands out again.
     pub(crate) fn handle_disconnect(&mut self, io: &mut impl Io, connection: ConnectionId) {
-        self.claims.disconnect(connection);
+        self.claims.disconnect(io, connection);
         self.reads.disconnect(connection, self.now);
         self.filter_waiting(|claims, tasks| claims.keep_claimed(io, tasks));
         self.abandon_at = Some(self.now + RECLAIM_TIMEOUT);

@@ -211,7 +211,7 @@ impl Relay {
                 }
                 Received::Task(number, task) => self.pass_call(&mut to.pool, claim(number), task),
                 Received::Data(number, result) => to.pool.handle_data(self, claim(number), &result),
-                Received::Receipt(number) => to.pool.handle_receipt(claim(number)),
+                Received::Receipt(number) => to.pool.handle_receipt(self, claim(number)),
                 Received::Reply(tag, result) => {
                     to.background_tasks.handle_reply(self, tag, &result)
                 }

@@ -83,8 +83,8 @@ impl Claims {
     }
 
     /// Drops the claims of a closed connection.
-    pub(super) fn disconnect(&mut self, connection: ConnectionId) {
-        self.receipts.disconnect(connection);
+    pub(super) fn disconnect(&mut self, io: &mut impl Io, connection: ConnectionId) {
+        self.receipts.disconnect(io, connection);
         for claims in self.open.values_mut() {
             claims.retain(|claim| claim.connection != connection);
         }

@@ -970,7 +970,7 @@ fn results_without_a_receipt_stop_only_their_own_handler() {
         assert!(!receipts.is_empty());
         assert!(receipts.len() * LARGE_RESULT <= 3 * MAX_UNLOGGED);
         for claim in receipts {
-            world.pool.handle_receipt(claim);
+            world.pool.handle_receipt(&mut world.model, claim);
         }
     }
 
@@ -985,4 +985,24 @@ fn results_without_a_receipt_stop_only_their_own_handler() {
     world.call(1, "large 0");
     world.run(1);
     assert_eq!(world.model.runs, runs + 2);
+}
+
+#[test]
+fn large_results_of_calls_that_ran_at_once_reach_the_server_a_few_at_a_time() {
+    let mut world = World::new();
+    world.call(200, "large 1");
+    world.run(2);
+    assert_eq!(world.model.runs, 200);
+    assert!(!world.pool.is_idle());
+    for _ in 0..200 {
+        assert!(world.model.receipts.len() <= MAX_UNLOGGED / LARGE_RESULT + 1);
+        let claim = world.model.receipts.remove(0);
+        world.pool.handle_receipt(&mut world.model, claim);
+    }
+    assert!(world.pool.is_idle() && world.model.receipts.is_empty());
+
+    world.call(200, "large 1");
+    world.run(2);
+    world.pool.handle_disconnect(&mut world.model, 1);
+    assert!(world.pool.is_idle());
 }
