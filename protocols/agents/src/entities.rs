@@ -102,7 +102,7 @@ impl From<LogRules> for Syntax {
     fn from(rules: LogRules) -> Self {
         match rules {
             LogRules::V0 | LogRules::V1 | LogRules::V2 => Self::V2,
-            LogRules::V3 | LogRules::V4 | LogRules::V5 => Self::V3,
+            LogRules::V3 | LogRules::V4 | LogRules::V5 | LogRules::V6 => Self::V3,
         }
     }
 }

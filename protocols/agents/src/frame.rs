@@ -7,8 +7,10 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_replica::budget::Allowance;
 
-/// The version of these messages. A peer with a lower one is refused.
-pub(crate) const VERSION: u32 = 5;
+/// The version of these messages. Version 6 knows [`LogRules::V6`](crate::log_rules::LogRules::V6).
+pub(crate) const VERSION: u32 = 6;
+/// A peer with a lower version is refused.
+pub(crate) const OLDEST_VERSION: u32 = 5;
 
 #[derive(Debug)]
 pub(crate) enum Item<'a> {
@@ -55,7 +57,7 @@ pub(crate) enum Item<'a> {
         status: u8,
         body: &'a [u8],
     },
-    /// The sender uses the messages of this [`VERSION`]. A server of 0.1.6 may still be using older
+    /// The sender's [`OLDEST_VERSION`] of the messages. A server of 0.1.6 may still be using older
     /// ones, and switches when it gets this item, which must precede all others but the hello.
     Format(u8),
     /// The number of servers in the sender's configuration file.

@@ -6,6 +6,10 @@
 //! with the oldest rules. A leader switches it to the latest before it proposes any message, and the
 //! group answers no reads until then. So older rules apply only to what an earlier release logged.
 //!
+//! [`LogRules::V6`] concerns only chats, and servers of 0.1.6 can't read it. So no other group
+//! switches to it, and a chat does so only when a message needs it, and all of its servers have
+//! said that they know it.
+//!
 //! Other modules never compare the rules with a constant. They ask one of the questions at the end
 //! of this file, which lists what each version changes.
 
@@ -21,13 +25,15 @@ pub(crate) enum LogRules {
     V3,
     V4,
     V5,
+    V6,
 }
 
 impl LogRules {
+    /// The latest rules that every group switches to.
     pub(crate) const LATEST: Self = Self::V5;
 
     pub(crate) fn are_latest(self) -> bool {
-        self == Self::LATEST
+        self >= Self::LATEST
     }
 
     pub(crate) fn write(self, out: &mut Vec<u8>) {
@@ -36,9 +42,17 @@ impl LogRules {
 
     /// Returns `None` for the rules of a later release.
     pub(crate) fn read(from: &mut &[u8]) -> Option<Self> {
-        [Self::V0, Self::V1, Self::V2, Self::V3, Self::V4, Self::V5]
-            .get(usize::from(from.byte()?))
-            .copied()
+        [
+            Self::V0,
+            Self::V1,
+            Self::V2,
+            Self::V3,
+            Self::V4,
+            Self::V5,
+            Self::V6,
+        ]
+        .get(usize::from(from.byte()?))
+        .copied()
     }
 }
 
@@ -131,5 +145,9 @@ rules! {
     V5 {
         /// Entities can be imported.
         has_imports,
+    }
+    V6 {
+        /// A chat applies version 2 of its rules, in which `trim` leaves only whole messages.
+        has_whole_trims,
     }
 }

@@ -181,6 +181,14 @@ impl StateChecksum {
 }
 
 impl Confirmation {
+    /// Precedes a switch to rules that 0.1.6 lacks. That release would skip the switch and then
+    /// diverge, but it stops its replica at outputs that it has not produced.
+    pub(crate) const FENCE: Self = Self {
+        slot: u64::MAX,
+        outputs: 0,
+        state: None,
+    };
+
     pub(crate) fn write(self, out: &mut Vec<u8>) {
         out.number(self.slot);
         out.checksum(self.outputs);

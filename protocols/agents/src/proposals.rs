@@ -54,6 +54,8 @@ pub(crate) struct Proposals {
     settings: Option<u64>,
     /// Whether this leader has proposed to switch the log to the latest rules.
     pub(crate) has_proposed_rules: bool,
+    /// Whether a message to a chat needs [`LogRules::V6`], and all of its servers know those.
+    pub(crate) wants_whole_trims: bool,
     /// The flow-control limits from this server's options, which it logs when it leads.
     pub(crate) bounds: Option<Bounds>,
     /// When to have the replicas compare their states.
@@ -309,6 +311,10 @@ impl Proposals {
         if self.needs_rules(state) {
             self.has_proposed_rules = true;
             Entry::Format(LogRules::LATEST).write(&mut value);
+        }
+        if core::mem::take(&mut self.wants_whole_trims) && !state.rules.has_whole_trims() {
+            Entry::Confirmation(Confirmation::FENCE).write(&mut value);
+            Entry::Format(LogRules::V6).write(&mut value);
         }
         if self.needs_settings(state, scope) {
             self.settings = Some(scope.group.version);

@@ -6,6 +6,7 @@
 mod apply;
 mod backup;
 mod changes;
+mod chat;
 mod comparison;
 mod download;
 mod env;
@@ -45,6 +46,7 @@ use crate::journal::ToStore;
 use crate::message::{Endpoint, Entry, Position, RESEND_TIMEOUT};
 use crate::proposals::Proposals;
 use crate::state::{ALL_RECEIVED, Garbage, Scope, State, bucket_address};
+use crate::types::CHAT;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -451,6 +453,11 @@ impl Replica {
             // Messages between a store's own shards bypass backpressure, which could deadlock a key
             // migration.
             if !is_held_off || env.scope.is_sibling(from) {
+                let entry = if env.scope.agent.kind.name == CHAT {
+                    self.chat_entry(env, message)
+                } else {
+                    entry
+                };
                 self.proposals.admit(
                     (bucket, from),
                     (at, after),

@@ -219,7 +219,7 @@ pub enum Command<'a> {
 impl Protocol for Agents {
     const WORD: &'static str = "agents";
     const VERSION: u32 = frame::VERSION;
-    const OLDEST_VERSION: u32 = frame::VERSION;
+    const OLDEST_VERSION: u32 = frame::OLDEST_VERSION;
     const BYTES: bool = true;
     const RESIZES: bool = true;
     const MIXES_SIZES: bool = true;

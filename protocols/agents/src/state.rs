@@ -46,7 +46,7 @@ use crate::agent_type::AgentType;
 use crate::bounds::{Backpressure, Bounds};
 use crate::codec::Read;
 use crate::log_rules::LogRules;
-use crate::message::{AgentMessage, Endpoint, Entry, OutboxEntry, Position};
+use crate::message::{AgentMessage, Confirmation, Endpoint, Entry, OutboxEntry, Position};
 use crate::settings::{Assignment, Settings};
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque, btree_map};
 use alloc::sync::Arc;
@@ -311,6 +311,7 @@ impl State {
                 Entry::BucketChunk(_) if self.is_restoring() => {}
                 Entry::Restore(step) => self.apply_step(scope, step, effects),
                 Entry::Message(message) => self.receive(scope, message, effects)?,
+                Entry::Confirmation(leaders) if leaders == Confirmation::FENCE => {}
                 Entry::Confirmation(leaders) => self.confirm(leaders, effects)?,
                 Entry::Ack {
                     bucket,

@@ -52,15 +52,19 @@ impl Command<'_> {
         }
     }
 
-    /// Turns a query into a command if the state machine can answer it only under a newer version
-    /// of its rules. That switch must go through the log.
+    /// Lets the state machine choose a command to log in place of this request. A query needs one
+    /// if it can be answered only under newer rules, since that switch must go through the log.
     pub(crate) fn for_rules_of(self, machine: &impl StateMachine) -> Self {
-        if let Self::Service(Request::Read(_, query)) = &self
-            && let Some(command) = machine.query_as_command(query)
-        {
-            return Self::Service(Request::Command(command.into()));
-        }
-        self
+        let Self::Service(request) = &self else {
+            return self;
+        };
+        let command = match request {
+            Request::Read(_, query) => machine.query_as_command(query),
+            Request::Command(command) => machine.command_to_log(command),
+        };
+        command.map_or(self, |command| {
+            Self::Service(Request::Command(command.into()))
+        })
     }
 
     pub(crate) fn needed_role<S: StateMachine>(&self) -> Role {

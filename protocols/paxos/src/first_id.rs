@@ -11,9 +11,14 @@
 //! define the effects of commands. Until a log has switched, its leader adds the prefix `#0 `, which
 //! sets no first id, to the values that it proposes. So a log that was stored under version 0 is
 //! replayed as it was written, and switches with its next command.
+//!
+//! The prefix `#2 ` switches to version 2 in the same way. A server without those rules can't read
+//! it, so the leader waits for a command that needs them, and for every member to have announced
+//! that it knows them.
 
 use crate::Paxos;
 use crate::rules::Rules;
+use crate::value::Entry;
 use alloc::vec::Vec;
 use chatroom_consensus::checksum;
 use chatroom_machine::Instant;
@@ -23,9 +28,13 @@ use core::ops::Range;
 
 /// The number in a prefix that sets no first id.
 pub(crate) const NO_FIRST_ID: u64 = 0;
+/// The number in a prefix that switches to version 2 of the rules, and sets no first id either.
+pub(crate) const SECOND_RULES: u64 = 2;
+/// The first version of the messages that has that prefix.
+pub(crate) const SECOND_RULES_SINCE: u32 = 5;
 /// The range of first ids: above the ids of a log that has none, and low enough for clients that
 /// parse numbers as doubles.
-const RANGE: Range<u64> = 1 << 48..5 << 48;
+pub(crate) const RANGE: Range<u64> = 1 << 48..5 << 48;
 /// The maximum length of an encoded first id, in bytes.
 pub(crate) const MAX_LEN: usize = 18;
 
@@ -39,12 +48,13 @@ pub(crate) fn encode(first_id: Option<u64>) -> Vec<u8> {
     prefix
 }
 
-/// Removes a valid prefix from `bytes`, and returns its number: a first id, or `NO_FIRST_ID` if the
-/// prefix only switches the rules.
+/// Removes a valid prefix from `bytes`, and returns its number: a first id, or `NO_FIRST_ID` or
+/// `SECOND_RULES` if the prefix only switches the rules.
 pub(crate) fn take(bytes: &mut &[u8]) -> Option<u64> {
     let mut rest = bytes.strip_prefix(b"#")?;
-    let first_id = number(&mut rest)
-        .filter(|first_id| RANGE.contains(first_id) || *first_id == NO_FIRST_ID)?;
+    let first_id = number(&mut rest).filter(|first_id| {
+        RANGE.contains(first_id) || [NO_FIRST_ID, SECOND_RULES].contains(first_id)
+    })?;
     *bytes = rest;
     Some(first_id)
 }
@@ -60,7 +70,18 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         if self.state.awaits_first_id() && self.incarnation != 0 {
             return Some(self.choose_first_id(now));
         }
-        self.state.has_old_rules().then_some(NO_FIRST_ID)
+        if !self.state.has_old_rules() {
+            return None;
+        }
+        let knows_them = |id| id == self.id || self.upgraded.contains(&id);
+        let needs_them = |entry: Entry<'_, [u8]>| self.machine().needs_second_rules(entry.command);
+        if S::LATEST_RULES >= 2
+            && self.state.memberships.latest().ids().all(knows_them)
+            && self.proposals.commands().any(needs_them)
+        {
+            return Some(SECOND_RULES);
+        }
+        (self.state.machine.rules_version() == 0).then_some(NO_FIRST_ID)
     }
 
     fn choose_first_id(&self, now: Instant) -> u64 {
@@ -79,7 +100,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
 mod tests {
     use super::*;
     use crate::state::State;
-    use crate::value::{Batch, Entry, Value};
+    use crate::value::{Batch, Value};
     use crate::{KeyValue, Members, Reply, Sessions};
     use alloc::format;
     use alloc::string::ToString;

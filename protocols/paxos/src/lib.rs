@@ -122,6 +122,7 @@ use crate::space::Space;
 use crate::state::State;
 use crate::timers::Timers;
 use crate::value::OVERHEAD;
+use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -192,6 +193,8 @@ pub struct Paxos<S: StateMachine, R = Sound> {
     journal: Journal,
     /// The batches of commands that this server has yet to propose as the leader.
     proposals: Proposals,
+    /// The peers that knew version 2 of the state machine's rules when they were last connected.
+    upgraded: BTreeSet<u32>,
     announcements: Announcements,
     refusal: Refusal,
     state: State<S>,
@@ -326,9 +329,14 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
         },
     ];
 
-    /// Version 4 understands the prefix that switches a state machine's rules.
-    const VERSION: u32 = if S::LATEST_RULES > 0 { 4 } else { 2 };
-    const OLDEST_VERSION: u32 = Self::VERSION;
+    /// Version 4 understands the prefix that switches a state machine's rules, and version 5 the
+    /// one that switches them again.
+    const VERSION: u32 = if S::LATEST_RULES > 1 {
+        first_id::SECOND_RULES_SINCE
+    } else {
+        Self::OLDEST_VERSION
+    };
+    const OLDEST_VERSION: u32 = if S::LATEST_RULES > 0 { 4 } else { 2 };
     const BYTES: bool = true;
     const FRAMES: bool = S::FRAMES;
     const FLUSHES: bool = true;
@@ -370,6 +378,7 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
             }),
             journal: Journal::new(),
             proposals: Proposals::default(),
+            upgraded: BTreeSet::new(),
             announcements: Announcements::default(),
             first: first.clone(),
             reported: Reported::default(),
@@ -477,7 +486,12 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
         self.announce_allowance_to(cx, peer);
     }
 
-    fn peer_version(&mut self, cx: &mut Cx<'_>, peer: u32, _: u32) {
+    fn peer_version(&mut self, cx: &mut Cx<'_>, peer: u32, version: u32) {
+        if version >= first_id::SECOND_RULES_SINCE {
+            self.upgraded.insert(peer);
+        } else {
+            self.upgraded.remove(&peer);
+        }
         self.send_checksums(cx, Some(peer));
     }
 

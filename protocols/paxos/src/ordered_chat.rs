@@ -1,4 +1,11 @@
 //! The totally ordered chat: all servers deliver the same messages in the same order.
+//!
+//! Under version 1 of the rules, the state does not say which commas separate messages, and a logged
+//! `trim` cuts at any of them. Version 2 marks each comma. Since 0.1.6 can't read that, a log
+//! switches only for a command that [needs it](StateMachine::needs_second_rules).
+//!
+//! A client's `trim` is logged as a *whole trim*, which 0.1.6 ignores and version 1 refuses. The
+//! exception is `trim 0`, which can't cut a message, so that a full log can always be emptied.
 
 use crate::command::parse_as_text;
 use crate::value::number_text;
@@ -10,11 +17,12 @@ use chatroom_core::ErrorCode;
 use chatroom_core::units::{EXPECTED_SIZE, parse_size};
 use chatroom_machine::Role;
 use chatroom_replica::budget::WriteSize;
-use chatroom_replica::numbers::{push_number, push_number_text, whole_number};
+use chatroom_replica::numbers::{number, push_number, push_number_text, whole_number};
 use chatroom_replica::state_machine::{
     Answer, Consistency, OLD_RULES, Origin, Reply, Request, StateMachine,
 };
 use chatroom_replica::usage::Usage;
+use core::cmp::Ordering;
 use core::hash::{Hash, Hasher};
 
 /// The maximum size of the log, in bytes. Beyond it the log is full, on all servers at the same
@@ -26,6 +34,17 @@ const MAX_REPLAY: usize = 10_000;
 const MAX_REPLAY_BYTES: usize = 4 << 20;
 /// The prefix of `trim` in the log. It is not UTF-8, so no message begins with it.
 const TRIM: &[u8] = b"\xfftrim ";
+/// The prefix of a whole trim as a line, which is how agents log their commands.
+const WHOLE_TRIM: &str = "trim-whole ";
+const NOT_SWITCHED: &str = "trim needs all members of the chat to be up and to run 0.2.0 or later: \
+    start or upgrade the others, or drop all messages with `trim 0`";
+
+/// Marks a comma between two messages.
+const SEPARATOR: char = 's';
+/// Marks a comma inside a message.
+const INNER: char = 'i';
+/// Marks a comma that was stored before version 2 of the rules, and may be either.
+const UNKNOWN: char = 'u';
 
 /// The state machine of a totally ordered chat. It keeps all messages, joined by commas, up to 48
 /// MiB. The command `trim SIZE` drops the oldest ones.
@@ -35,6 +54,8 @@ pub struct OrderedChat {
     /// How many bytes were dropped from the start of `text`. `None` while the replicas still apply
     /// commands by version 0 of the rules, which has no `trim`.
     trimmed: Option<u64>,
+    /// A mark for each comma in `text`, from version 2 of the rules on.
+    commas: Option<String>,
     /// The number of messages from each server, indexed by id. Trailing zeros are omitted.
     counts: Vec<u64>,
     /// The sender and length of each recent message. This index is stored beside a snapshot, not in
@@ -46,7 +67,7 @@ pub struct OrderedChat {
 /// snapshots that they restored.
 impl Hash for OrderedChat {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        (&self.text, self.trimmed, &self.counts).hash(state);
+        (&self.text, self.trimmed, &self.commas, &self.counts).hash(state);
     }
 }
 
@@ -54,6 +75,10 @@ impl OrderedChat {
     fn append(&mut self, origin: Origin, message: &str) -> Reply {
         if self.text.len() + message.len() >= MAX_SIZE {
             return Reply::Client(format!("error {}", Self::FULL).into());
+        }
+        if let Some(commas) = &mut self.commas {
+            commas.extend((!self.text.is_empty()).then_some(SEPARATOR));
+            commas.extend(message.matches(',').map(|_| INNER));
         }
         if !self.text.is_empty() {
             self.text.push(',');
@@ -71,19 +96,101 @@ impl OrderedChat {
         Reply::Delivered
     }
 
-    /// Keeps at most the last `size` bytes. The cut is at a comma, since servers agree only on the
-    /// text, and not on where its messages begin.
-    fn trim(&mut self, size: usize) -> Reply {
-        let Some(trimmed) = &mut self.trimmed else {
+    /// Returns marks for the commas of a text that has none yet.
+    fn first_marks(&self) -> String {
+        let commas = self.text.matches(',');
+        let messages: u64 = self.counts.iter().sum();
+        let all_separate = self.trimmed == Some(0) && commas.clone().count() as u64 + 1 == messages;
+        let mark = if all_separate { SEPARATOR } else { UNKNOWN };
+        commas.map(|_| mark).collect()
+    }
+
+    /// Returns the offset of the oldest message that a trim to `size` keeps, if `latest` reaches
+    /// back that far, and otherwise 0. The offset includes the bytes that were dropped.
+    fn first_kept(&self, size: usize) -> u64 {
+        let mut kept = 0;
+        for (_, length) in self.latest.iter().rev() {
+            if kept + length > size {
+                return self.first_shared() + (self.text.len() + 1 - kept) as u64;
+            }
+            kept += length + 1;
+        }
+        0
+    }
+
+    /// Returns the line that an agent must log in place of `line`, if that is a `trim`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn line_to_log(&self, line: &[u8]) -> Option<Vec<u8>> {
+        let Ok(Request::Command(command)) = Self::parse(line, 0) else {
+            return None;
+        };
+        let command = self.command_to_log(&command)?;
+        Some([WHOLE_TRIM.as_bytes(), command.strip_prefix(TRIM)?].concat())
+    }
+
+    /// Returns how many bytes to drop so that at most `size` remain, if any comma will do.
+    fn cut_at_comma(&self, size: usize) -> usize {
+        let length = self.text.len();
+        if size >= length {
+            return 0;
+        }
+        let comma = (length - size - 1..length).find(|at| self.text.as_bytes()[*at] == b',');
+        comma.map_or(length, |at| at + 1)
+    }
+
+    /// Returns how many bytes to drop so that the whole messages in the last `size` bytes remain,
+    /// or why that is unknown. `first_kept` settles the unknown commas up to that offset.
+    fn cut_between_messages(&self, size: usize, first_kept: u64) -> Result<usize, String> {
+        let length = self.text.len();
+        if size >= length {
+            return Ok(0);
+        }
+        let marks = self.commas.as_deref().ok_or(NOT_SWITCHED)?.chars();
+        let settle = |cut: usize, mark| match (self.first_shared() + cut as u64).cmp(&first_kept) {
+            Ordering::Less if mark == UNKNOWN => INNER,
+            Ordering::Equal if mark == UNKNOWN => SEPARATOR,
+            Ordering::Less | Ordering::Equal | Ordering::Greater => mark,
+        };
+        let mut cuts = self
+            .text
+            .match_indices(',')
+            .zip(marks)
+            .map(|((at, _), mark)| (at + 1, settle(at + 1, mark)))
+            .filter(|(cut, mark)| (length - size..length).contains(cut) && *mark != INNER);
+        match cuts.next() {
+            None => Ok(length),
+            Some((cut, SEPARATOR)) => Ok(cut),
+            Some(_) => {
+                let separator = cuts.find(|(_, mark)| *mark == SEPARATOR);
+                let newer = separator.map_or(0, |(cut, _)| length - cut);
+                Err(format!(
+                    "trim {size} could cut a message, since the oldest ones were stored without \
+                     their lengths: expected at most {newer}, which drops all of those"
+                ))
+            }
+        }
+    }
+
+    /// Keeps at most the last `size` bytes. Only a whole trim has a
+    /// [`first_kept`](Self::first_kept).
+    fn trim(&mut self, size: usize, first_kept: Option<u64>) -> Reply {
+        let Some(trimmed) = self.trimmed else {
             return Reply::Client(format!("error {OLD_RULES}").into());
         };
-        let length = self.text.len();
-        if size < length {
-            let comma = (length - size - 1..length).find(|at| self.text.as_bytes()[*at] == b',');
-            let cut = comma.map_or(length, |at| at + 1);
-            self.text = self.text.split_off(cut);
-            *trimmed += cut as u64;
+        let cut = match first_kept {
+            Some(first_kept) => self.cut_between_messages(size, first_kept),
+            None => Ok(self.cut_at_comma(size)),
+        };
+        let cut = match cut {
+            Ok(cut) => cut,
+            Err(reason) => return Reply::Client(format!("error {reason}").into()),
+        };
+        if let Some(commas) = &mut self.commas {
+            *commas = commas.split_off(self.text[..cut].matches(',').count());
         }
+        self.text = self.text.split_off(cut);
+        self.trimmed = Some(trimmed + cut as u64);
         // Each message counts with a comma, which the first one lacks.
         let mut indexed: usize = self.latest.iter().map(|(_, length)| length + 1).sum();
         while indexed > self.text.len() + 1
@@ -122,7 +229,23 @@ fn count_of(query: &str) -> Option<usize> {
     digits.parse().ok().filter(|_| is_number)
 }
 
+/// Parses the log's `trim SIZE`, or the `trim SIZE FIRST_KEPT` of a whole trim.
+fn parse_trim(command: &[u8]) -> Option<(usize, Option<u64>)> {
+    let mut arguments = command.strip_prefix(TRIM)?;
+    if let Some(size) = whole_number(arguments) {
+        return Some((size, None));
+    }
+    let size = usize::try_from(number(&mut arguments)?).ok()?;
+    Some((size, Some(whole_number(arguments)?)))
+}
+
 fn parse_line(line: &str, max_len: usize) -> Result<Request<'_>, String> {
+    if let Some(arguments) = line.strip_prefix(WHOLE_TRIM) {
+        let command = [TRIM, arguments.as_bytes()].concat();
+        if let Some((_, Some(_))) = parse_trim(&command) {
+            return Ok(Request::Command(command.into()));
+        }
+    }
     if let Some(size) = line.strip_prefix("trim ") {
         let size =
             parse_size(size).ok_or_else(|| format!("trim \"{size:.40}\": {EXPECTED_SIZE}"))?;
@@ -157,14 +280,27 @@ impl StateMachine for OrderedChat {
     const WORD: &'static str = "order";
     const FULL: &'static str = "the log is full: its limit is 48 MiB, and `trim SIZE` makes room";
     const WATCH_ARGUMENTS: bool = true;
-    const LATEST_RULES: u32 = 1;
+    const LATEST_RULES: u32 = 2;
 
     fn rules_version(&self) -> u32 {
-        self.trimmed.is_some().into()
+        u32::from(self.trimmed.is_some()) + u32::from(self.commas.is_some())
     }
 
     fn set_rules_version(&mut self, version: u32) {
         self.trimmed = self.trimmed.or((version >= 1).then_some(0));
+        if version >= 2 && self.commas.is_none() {
+            self.commas = Some(self.first_marks());
+        }
+    }
+
+    fn needs_second_rules(&self, command: &[u8]) -> bool {
+        // After a trim, the counts no longer prove that all commas are separators.
+        command.starts_with(TRIM) || command.contains(&b',') || self.first_shared() > 0
+    }
+
+    fn command_to_log(&self, command: &[u8]) -> Option<Vec<u8>> {
+        let (size, _) = parse_trim(command).filter(|(size, _)| *size > 0)?;
+        Some([TRIM, format!("{size} {}", self.first_kept(size)).as_bytes()].concat())
     }
 
     fn needed_role(command: &[u8]) -> Role {
@@ -178,7 +314,7 @@ impl StateMachine for OrderedChat {
     fn error_code(reason: &str) -> ErrorCode {
         match reason {
             Self::FULL => ErrorCode::Full,
-            OLD_RULES => ErrorCode::Unavailable,
+            OLD_RULES | NOT_SWITCHED => ErrorCode::Unavailable,
             _ => ErrorCode::Rejected,
         }
     }
@@ -204,8 +340,8 @@ impl StateMachine for OrderedChat {
     }
 
     fn apply(&mut self, origin: Origin, command: &[u8]) -> Reply {
-        match command.strip_prefix(TRIM).and_then(whole_number) {
-            Some(size) => self.trim(size),
+        match parse_trim(command) {
+            Some((size, first_kept)) => self.trim(size, first_kept),
             None => {
                 str::from_utf8(command).map_or(Reply::None, |message| self.append(origin, message))
             }
@@ -276,8 +412,12 @@ impl StateMachine for OrderedChat {
     fn write_snapshot(&self, _: &mut Vec<u8>, _: usize, out: &mut Vec<u8>) -> bool {
         out.reserve(self.text.len() + 20 * (self.counts.len() + 3));
         if let Some(trimmed) = self.trimmed {
-            out.extend_from_slice(b"v1 ");
+            out.extend_from_slice(format!("v{} ", self.rules_version()).as_bytes());
             push_number(out, trimmed);
+        }
+        if let Some(commas) = &self.commas {
+            out.extend_from_slice(commas.as_bytes());
+            out.push(b' ');
         }
         push_number(out, self.counts.len() as u64);
         for count in &self.counts {
@@ -290,14 +430,27 @@ impl StateMachine for OrderedChat {
     fn restore(snapshot: &[u8]) -> Option<Self> {
         let mut snapshot = str::from_utf8(snapshot).ok()?;
         let mut trimmed = None;
-        if let Some(rest) = snapshot.strip_prefix("v1 ") {
+        let mut commas = None;
+        if let Some((version @ ("v1" | "v2"), rest)) = snapshot.split_once(' ') {
             snapshot = rest;
             trimmed = Some(number_text(&mut snapshot).filter(|bytes| *bytes < u64::MAX / 2)?);
+            if version == "v2" {
+                let (marks, rest) = snapshot.split_once(' ')?;
+                commas = Some(marks);
+                snapshot = rest;
+            }
         }
         let servers = number_text(&mut snapshot)?;
         let counts = (0..servers).map(|_| number_text(&mut snapshot));
+        let counts = counts.collect::<Option<_>>()?;
+        if let Some(marks) = commas
+            && (!marks.is_ascii() || marks.len() != snapshot.matches(',').count())
+        {
+            return None;
+        }
         Some(Self {
-            counts: counts.collect::<Option<_>>()?,
+            counts,
+            commas: commas.map(String::from),
             text: snapshot.into(),
             trimmed,
             latest: VecDeque::new(),
@@ -323,6 +476,13 @@ impl StateMachine for OrderedChat {
 mod tests {
     use super::*;
     use chatroom_replica::state_machine::snapshot_of;
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
+    const ORIGIN: Origin = Origin {
+        index: 0,
+        server: 0,
+    };
 
     #[test]
     fn watchers_get_the_last_texts_and_gaps_for_those_of_a_snapshot() {
@@ -367,21 +527,107 @@ mod tests {
             (1, ""),
             (0, ""),
         ] {
-            let mut chat = OrderedChat::default();
-            chat.set_rules_version(1);
-            for message in ["ab", "c", "de"] {
-                chat.apply(
-                    Origin {
-                        index: 0,
-                        server: 0,
-                    },
-                    message.as_bytes(),
-                );
-            }
-            chat.trim(size);
+            let mut chat = chat_with(1, &["ab", "c", "de"]);
+            chat.trim(size, None);
             assert_eq!(chat.latest.len(), kept.split_terminator(',').count());
             let chat = OrderedChat::restore(snapshot_of(&chat).as_bytes()).expect("it is one");
             assert_eq!(chat.shared(chat.read("").from, 7), kept.as_bytes());
+        }
+    }
+
+    fn chat_with(version: u32, messages: &[&str]) -> OrderedChat {
+        let mut chat = OrderedChat::default();
+        chat.set_rules_version(version);
+        for message in messages {
+            chat.append(ORIGIN, message);
+        }
+        chat
+    }
+
+    fn trim(chat: &mut OrderedChat, size: usize) -> Reply {
+        let command = [TRIM, format!("{size}").as_bytes()].concat();
+        chat.apply(ORIGIN, &chat.command_to_log(&command).unwrap_or(command))
+    }
+
+    proptest! {
+        #[test]
+        fn trim_of_older_messages_is_exact_or_refused(
+            older in vec("[a\u{e4},]{1,4}", 0..5),
+            newer in vec("[a\u{e4},]{1,4}", 0..3),
+            (old_size, size) in (0..40_usize, 0..30_usize),
+            has_index: bool,
+        ) {
+            let mut chat = chat_with(1, &older.iter().map(|text| &**text).collect::<Vec<_>>());
+            chat.trim(old_size, None);
+            let mut kept = [older, newer.clone()].concat();
+            if !has_index {
+                chat.latest.clear();
+            }
+            chat.set_rules_version(2);
+            for message in &newer {
+                chat.append(ORIGIN, message);
+            }
+            let before = chat.text.clone();
+            while kept.join(",").len() > size {
+                kept.remove(0);
+            }
+            if trim(&mut chat, size) == Reply::Client("ok".into()) && size < before.len() {
+                prop_assert_eq!(chat.text, kept.join(","));
+            } else {
+                prop_assert!(size >= before.len() || !has_index || chat.first_shared() > 0);
+                prop_assert_eq!(chat.text, before);
+            }
+        }
+
+        #[test]
+        fn trim_leaves_the_newest_whole_messages(
+            steps in vec(("[a\u{e4}, ]{1,5}", proptest::option::of(0..20_usize)), 0..12),
+        ) {
+            let mut chat = chat_with(2, &[]);
+            let mut kept = Vec::new();
+            for (message, size) in steps {
+                chat.append(ORIGIN, &message);
+                kept.push(message);
+                chat = OrderedChat::restore(snapshot_of(&chat).as_bytes()).expect("it is one");
+                if let Some(size) = size {
+                    prop_assert_eq!(trim(&mut chat, size), Reply::Client("ok".into()));
+                    while kept.join(",").len() > size {
+                        kept.remove(0);
+                    }
+                }
+                prop_assert_eq!(&chat.text, &kept.join(","));
+            }
+        }
+    }
+
+    #[test]
+    fn the_first_rules_let_a_client_drop_only_everything() {
+        let mut chat = chat_with(1, &["a,b", "c"]);
+        let refusal = Reply::Client(format!("error {NOT_SWITCHED}").into());
+        assert_eq!((trim(&mut chat, 3), &*chat.text), (refusal, "a,b,c"));
+        trim(&mut chat, 0);
+        assert_eq!(chat.text, "");
+    }
+
+    #[test]
+    fn a_trim_under_the_first_rules_replays_to_the_same_state() {
+        let mut chat = chat_with(1, &["a,b", "c"]);
+        chat.apply(ORIGIN, b"\xfftrim 3");
+        assert_eq!(snapshot_of(&chat), "v1 2 1 2 b,c");
+    }
+
+    #[test]
+    fn messages_from_before_the_switch_are_cut_only_where_they_surely_end() {
+        for (first, left) in [("abc", "d,e"), ("a,c", "a,c,d,e")] {
+            let mut chat = chat_with(1, &[first, "d"]);
+            chat.set_rules_version(2);
+            chat.append(ORIGIN, "e");
+            chat.latest.clear();
+            let reply = trim(&mut chat, 5);
+            let names_a_size = matches!(reply, Reply::Client(text) if text.contains("at most 1,"));
+            assert_eq!((&*chat.text, names_a_size), (left, first == "a,c"));
+            trim(&mut chat, 1);
+            assert_eq!(chat.text, "e");
         }
     }
 

@@ -35,6 +35,13 @@ impl Proposals {
         self.queue.is_empty()
     }
 
+    /// Returns the queued commands.
+    pub(crate) fn commands(&self) -> impl Iterator<Item = Entry<'_, [u8]>> {
+        self.queue
+            .iter()
+            .flat_map(|batch| Entries::of(batch.bytes()))
+    }
+
     /// Returns the value to propose next. `prefix` is the number for the value's `#NUMBER `
     /// prefix, if it needs one. That prefix sets the start of a new log's ids, or upgrades the
     /// state machine's rules.

@@ -3,7 +3,7 @@
 //!
 //! A server's sequence numbers start anew in each epoch.
 
-use crate::first_id::{self, NO_FIRST_ID};
+use crate::first_id::{self, SECOND_RULES};
 use crate::message::LogChecksum;
 use crate::value::{Entry, Value};
 use alloc::format;
@@ -14,9 +14,6 @@ use chatroom_consensus::{Members, Memberships};
 use chatroom_replica::numbers::number;
 use chatroom_replica::state_machine::{Origin, Reply, StateMachine, write_all};
 use core::fmt::Write;
-
-/// The version of the state machine's rules to which a value with a [prefix](first_id) switches.
-const PREFIXED_RULES: u32 = 1;
 
 /// The table that deduplicates commands: for each server, the epoch and sequence number of its last
 /// applied command. Its size is fixed.
@@ -133,11 +130,12 @@ impl<S: StateMachine> State<S> {
             self.memberships.apply(window, self.next, change);
         }
         if let Some(first_id) = value.first_id() {
-            if self.awaits_first_id() && first_id != NO_FIRST_ID {
+            if self.awaits_first_id() && first_id::RANGE.contains(&first_id) {
                 self.first_id = Some(first_id);
                 self.machine.set_first_id(first_id);
             }
-            self.machine.set_rules_version(PREFIXED_RULES);
+            let version = if first_id == SECOND_RULES { 2 } else { 1 };
+            self.machine.set_rules_version(version);
         }
         self.next += 1;
         self.bytes += value.bytes().len() as u64;

@@ -2,7 +2,7 @@
 
 use chatroom_core::{LINKS, Node};
 use chatroom_machine::Machine;
-use chatroom_paxos::{Config, LOG, OrderedChat, Paxos, SNAPSHOT, SUM};
+use chatroom_paxos::{Config, LOG, OrderedChat, Paxos, SNAPSHOT, SUM, StateMachine};
 use chatroom_test_drivers::{Disk, Solo};
 
 type Server = Solo<Node<Paxos<OrderedChat>>>;
@@ -46,6 +46,36 @@ fn past_texts_survive_a_crash_between_any_two_syncs() {
         }
         assert!(snapshots > 2, "{snapshots}");
     }
+}
+
+#[test]
+fn the_stored_format_changes_only_for_a_comma_or_a_trim() {
+    for command in ["broadcast a,b\n", "trim 99\n"] {
+        let mut server = start(1, Disk::default());
+        let client = server.client();
+        for (line, version) in [("broadcast a\n", 1), (command, 2)] {
+            server.send(client, line);
+            settle(&mut server);
+            assert_eq!(server.server.protocol().machine().rules_version(), version);
+        }
+    }
+}
+
+#[test]
+fn a_trim_after_a_restart_leaves_whole_messages() {
+    let mut server = start(1, Disk::default());
+    let client = server.client();
+    for number in 0..20 {
+        server.send(client, &format!("broadcast a,{number}\n"));
+        settle(&mut server);
+        server.sync(SNAPSHOT);
+        server.sync(SUM);
+    }
+    let mut server = start(1, server.disk.clone());
+    let client = server.client();
+    server.send(client, "trim 7\n");
+    settle(&mut server);
+    assert_eq!(server.ask(client, "get"), "ok\nmessages a,19\n");
 }
 
 #[test]

@@ -134,6 +134,19 @@ pub trait StateMachine: Clone + fmt::Debug + Default + Hash {
         let _ = version;
     }
 
+    /// Returns whether the leader should raise the rules to version 2 before this command. It does
+    /// so only if all members know that version.
+    fn needs_second_rules(&self, command: &[u8]) -> bool {
+        let _ = command;
+        false
+    }
+
+    /// Returns a command to log in place of a client's, whose meaning stored logs have fixed.
+    fn command_to_log(&self, command: &[u8]) -> Option<Vec<u8>> {
+        let _ = command;
+        None
+    }
+
     /// Returns a command to send in place of a query that the current rules cannot answer. The leader
     /// raises the rules when it proposes that command.
     fn query_as_command(&self, query: &str) -> Option<Vec<u8>> {

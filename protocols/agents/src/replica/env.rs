@@ -23,6 +23,8 @@ pub(crate) struct ReplicaEnv<'a> {
     pub(crate) incarnation: u64,
     pub(crate) now: Instant,
     pub(crate) observes: bool,
+    /// Whether the group is a chat whose servers all know version 6 of the log's rules.
+    pub(crate) knows_whole_trims: bool,
     /// How many times the group is known to have restarted empty. Replicas ignore messages from
     /// older generations. Always 0 for a durable group.
     pub(crate) generation: u64,

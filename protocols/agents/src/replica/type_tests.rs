@@ -103,6 +103,7 @@ fn env(directory: &Directory, group: usize, now: Instant) -> ReplicaEnv<'_> {
         scope: Scope::new(directory, group),
         group,
         server: 0,
+        knows_whole_trims: false,
         servers: 1,
         incarnation: 1_800_000_000_000_000_000,
         now,

@@ -27,6 +27,7 @@ use crate::message::Endpoint;
 use crate::replica::{Outputs, Replica, ReplicaEnv, TransferLimits};
 use crate::state::{Garbage, Scope};
 use crate::trace;
+use crate::types::CHAT;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -153,8 +154,11 @@ impl Groups {
         directory: &'a Directory,
         group: usize,
     ) -> ReplicaEnv<'a> {
+        let knows_them = |id| id == self.setup.id || peers.upgraded.contains(&id);
         ReplicaEnv {
             observes: trace::observes(cx),
+            knows_whole_trims: directory.agent_of(group).kind.name == CHAT
+                && directory.group(group).hosts().all(knows_them),
             generation: self.replicas[group]
                 .as_ref()
                 .map_or(0, |replica| replica.generation),
@@ -188,6 +192,7 @@ impl Groups {
             incarnation: self.setup.incarnation,
             now,
             observes: false,
+            knows_whole_trims: false,
             generation: 0,
             chunk_size: usize::MAX,
             room: Room::default(),

@@ -34,6 +34,8 @@ pub(super) struct Peers {
     pub(super) listed: u32,
     /// By server id, with an entry for this server too.
     sessions: Vec<Peer>,
+    /// The peers that knew the latest messages when they were last connected.
+    pub(super) upgraded: BTreeSet<u32>,
     tunnels: Tunnels,
     /// When to check the reports of disk space, even if nothing else happens.
     pub(super) reviews_space_at: Option<Instant>,
@@ -79,6 +81,7 @@ impl Peers {
             directory,
             listed: 0,
             sessions: (0..servers).map(|_| Peer::default()).collect(),
+            upgraded: BTreeSet::new(),
             tunnels: Tunnels::default(),
             reviews_space_at: None,
         }

@@ -6,7 +6,7 @@ use super::entities::send_runnable;
 use super::peers::Arrival;
 use super::versions::report_done;
 use crate::event::{AgentsEvent, Cx};
-use crate::frame::{Hello, Item, Packet, VERSION};
+use crate::frame::{Hello, Item, OLDEST_VERSION, Packet};
 use alloc::vec::Vec;
 
 impl Agents {
@@ -117,7 +117,13 @@ impl Agents {
             self.storage.store_disk(cx, &self.groups.disk);
         }
         self.peers[peer].hello = Some(hello);
-        self.peers.push(cx, peer, &Item::Format(VERSION as u8));
+        if self.peers.version_of(cx, peer) > OLDEST_VERSION {
+            self.peers.upgraded.insert(peer);
+        } else {
+            self.peers.upgraded.remove(&peer);
+        }
+        self.peers
+            .push(cx, peer, &Item::Format(OLDEST_VERSION as u8));
         self.peers.push(cx, peer, &Item::Listed(cx.servers()));
         if is_first {
             self.peers.offer_relaying(cx, peer);

@@ -83,8 +83,8 @@ struct Grid {
     read_before_close: String,
     /// A server that reads at a sixteenth of the rate.
     slow: Option<u32>,
-    /// A server whose hello announces the previous version of the messages.
-    outdated: Option<u32>,
+    /// A server on whose links the hellos announce an earlier version, and that version.
+    outdated: Option<(u32, u32)>,
     /// The directions in which links carry nothing, as (sender, receiver).
     cuts: Vec<(u32, u32)>,
     warnings: Vec<String>,
@@ -232,8 +232,10 @@ impl Grid {
                         RATE
                     },
                 );
-                if self.outdated == Some(from.0) {
-                    releases::lower_version(&mut bytes);
+                if let Some((_, version)) =
+                    self.outdated.filter(|(id, _)| [from.0, to.0].contains(id))
+                {
+                    releases::lower_version(&mut bytes, version);
                 }
                 // A server that refuses its peer closes the link as soon as its hello is sent.
                 if self.links.contains_key(&to) {

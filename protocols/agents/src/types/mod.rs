@@ -12,6 +12,9 @@ pub(crate) use spelling::Respelled;
 pub(crate) use store::{FRAMED, canonical_bucket, unframe};
 pub use store::{Machine, Store};
 
+/// The name of the type of an [`OrderedChat`].
+pub(crate) const CHAT: &str = "chat";
+
 /// Returns the built-in agent types: `kv`, a [`Store`]; [`locks`](Locks); and `chat`, an
 /// [`OrderedChat`].
 #[must_use]
@@ -21,7 +24,7 @@ pub fn types() -> Vec<AgentType> {
         AgentType::of::<Locks>("locks"),
         AgentType {
             messages: &["broadcast WORD", "get"],
-            ..AgentType::of::<Machine<OrderedChat>>("chat")
+            ..AgentType::of::<Machine<OrderedChat>>(CHAT)
         },
     ]
     .map(AgentType::built_in)

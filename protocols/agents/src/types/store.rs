@@ -79,11 +79,12 @@ impl<S: StateMachine + Send + Sync + fmt::Debug + 'static> Agent for Machine<S> 
         self.set_first_id(turn);
         // A read may run on one replica only, so it must not switch the state machine to a later
         // version of its rules.
+        let version = if turn.rules.has_whole_trims() { 2 } else { 1 };
         if turn.rules.has_extended_store()
-            && self.0.rules_version() < S::LATEST_RULES.min(1)
+            && self.0.rules_version() < S::LATEST_RULES.min(version)
             && Self::changes(message)
         {
-            self.0.set_rules_version(1);
+            self.0.set_rules_version(version);
         }
         let index = turn.index();
         let last = self.0.timers().next_back();

@@ -11,13 +11,14 @@ use crate::reply::Style;
 use crate::request::{Header, Request, is_session_command, is_store_backup};
 use crate::state::{ISSUING_BUCKET, Stop};
 use crate::trace;
-use crate::types::{FRAMED, Store, unframe};
+use crate::types::{CHAT, FRAMED, Store, unframe};
 use alloc::format;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use chatroom_core::ErrorCode;
 use chatroom_machine::{Conn, Role};
+use chatroom_paxos::OrderedChat;
 use chatroom_replica::budget::{Allowance, LOW_DISK, refusal_for_disk};
 use chatroom_replica::framing;
 use chatroom_replica::state_machine::StateMachine;
@@ -109,8 +110,14 @@ impl Clients<'_> {
         cx: &mut Cx<'_>,
         client: Conn,
         agent: usize,
-        request: Request<'_>,
+        mut request: Request<'_>,
     ) -> Result<(), Refusal> {
+        // A leader of 0.1.6 would log a `trim` as it is, and so cut a message.
+        if self.groups.directory.agents[agent].kind.name == CHAT
+            && let Some(line) = OrderedChat::default().line_to_log(&request.message)
+        {
+            request.message = line.into();
+        }
         if self.queue_scan(cx, client, agent, &request.message) {
             return Ok(());
         }
