@@ -8,7 +8,7 @@
 
 use super::garbage::Garbage;
 use crate::agent_type::AnyAgent;
-use crate::codec::{LENGTH, Write, fill_length};
+use crate::codec::{LENGTH, fill_length};
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -35,9 +35,8 @@ pub(crate) struct StreamWriter {
 }
 
 impl StreamWriter {
-    pub(super) fn new(outline: &[u8], agents: VecDeque<Arc<dyn AnyAgent>>) -> Self {
-        let mut buffer = MAGIC.to_vec();
-        buffer.bytes(outline);
+    /// Takes a `buffer` with all that precedes the states.
+    pub(super) fn new(buffer: Vec<u8>, agents: VecDeque<Arc<dyn AnyAgent>>) -> Self {
         Self {
             agents,
             cursor: Vec::new(),

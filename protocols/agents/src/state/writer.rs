@@ -1,8 +1,8 @@
 //! A point-in-time snapshot of a group's state or of a bucket, whose agents are not serialized yet.
 
-use super::stream::StreamWriter;
+use super::stream::{MAGIC, StreamWriter};
 use crate::agent_type::AnyAgent;
-use crate::codec::{LENGTH, fill_length};
+use crate::codec::{LENGTH, Write, fill_length};
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -32,18 +32,22 @@ impl Writer {
 
     /// Returns the snapshot as a stream, which is serialized only as far as it is consumed.
     pub(crate) fn into_stream(self) -> StreamWriter {
-        let mut outline = Vec::new();
-        let mut copied = 0;
-        for (offset, _) in &self.agents {
-            outline.extend(&self.frame[copied..*offset]);
-            outline.push(0);
-            copied = *offset;
+        let mut head = MAGIC.to_vec();
+        head.number((self.frame.len() + self.agents.len()) as u64);
+        // The frame has the outboxes, which can be large, so it becomes the outline in place.
+        let mut bytes = self.frame;
+        let mut end = bytes.len();
+        bytes.resize(head.len() + end + self.agents.len(), 0);
+        for (index, &(offset, _)) in self.agents.iter().enumerate().rev() {
+            let empty_state = head.len() + offset + index;
+            bytes.copy_within(offset..end, empty_state + 1);
+            bytes[empty_state] = 0;
+            end = offset;
         }
-        outline.extend(&self.frame[copied..]);
-        StreamWriter::new(
-            &outline,
-            self.agents.into_iter().map(|(_, agent)| agent).collect(),
-        )
+        bytes.copy_within(..end, head.len());
+        bytes[..head.len()].copy_from_slice(&head);
+        let agents = self.agents.into_iter().map(|(_, agent)| agent);
+        StreamWriter::new(bytes, agents.collect())
     }
 
     /// Serializes all of the snapshot at once, with each agent's state in its place.
