@@ -151,8 +151,9 @@ impl<'a> BurstCheck<'a> {
         let ahead = self.results.saturating_sub(answered) * self.result.len();
         // A supervisor stops only after the result that reaches its limit.
         let unlogged = MAX_UNLOGGED.next_multiple_of(self.result.len());
-        // As much again may be on its way to the client. After a takeover, calls run twice.
-        if ahead > 2 * usize::from(self.hosts) * unlogged && !self.has_hung {
+        // A result is unlogged, then waits for its confirmation, and then travels to the client. Each
+        // stage may hold that much. After a takeover, calls run twice.
+        if ahead > 3 * usize::from(self.hosts) * unlogged && !self.has_hung {
             let text = format!("{ahead} bytes of results wait in the servers");
             return violated("bounded", text);
         }

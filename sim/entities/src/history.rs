@@ -94,8 +94,10 @@ pub(crate) struct History {
     /// Whether the plan sets a quota, and whether the operator has begun to lift it.
     pub(crate) has_quota: bool,
     pub(crate) is_quota_lifted: bool,
-    /// Whether the plan fills a disk that reports its free space, so that servers may refuse calls.
-    pub(crate) may_be_low_on_disk: bool,
+    /// Whether the plan fills a disk that reports its free space, which leaves no room for any call.
+    pub(crate) fills_a_disk: bool,
+    /// Whether a shard may lack room for either reason, and then discards or holds results.
+    pub(crate) may_be_full: bool,
     /// The most bytes that `show` has reported for a shard without room, as an operator reads them.
     pub(crate) largest_shard: usize,
     /// The bytes of events that an entity retains, for each type whose agent says so.
@@ -392,7 +394,7 @@ impl History {
             };
         };
         let first = &self.deliveries[index].task;
-        let may_be_overtaken = self.has_quota && task.origin != Origin::Client;
+        let may_be_overtaken = self.may_be_full && task.origin != Origin::Client;
         // A call that overtakes a callback may cancel its pending request, which changes the result.
         if may_be_overtaken && task.pending_request.is_some() && first.origin != task.origin {
             let mut known = self.deliveries.iter().map(|delivery| &delivery.task);
@@ -543,7 +545,7 @@ impl History {
             delivery.is_superseded = true;
             return Ok(());
         }
-        if !self.has_quota || !delivery.runs.iter().any(Run::may_commit) {
+        if !self.may_be_full || !delivery.runs.iter().any(Run::may_commit) {
             return self.end_without_run(index);
         }
         if delivery.task.origin == Origin::Client {
@@ -566,7 +568,7 @@ impl History {
         let delivery = &mut self.deliveries[index];
         let entity = &self.entities[delivery.task.entity()];
         // A result may also have waited for room or for a route.
-        let may_be_stuck = delivery.failures() > 0 || self.has_quota || self.feed != Feed::None;
+        let may_be_stuck = delivery.failures() > 0 || self.may_be_full || self.feed != Feed::None;
         if !entity.may_skip || !may_be_stuck {
             return self.unexplained_state(index, &entity.state);
         }

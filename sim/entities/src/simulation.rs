@@ -78,8 +78,9 @@ pub(crate) fn simulate(
     history.narration = recorder.is_some().then(Narration::default);
     history.has_quota = plan.notes.contains_key(QUOTA.name);
     let mut changes = plan.events.iter().map(|event| &event.change);
-    history.may_be_low_on_disk = plan.notes.contains_key(FREE_SPACE.name)
+    history.fills_a_disk = plan.notes.contains_key(FREE_SPACE.name)
         && changes.any(|change| matches!(change, Change::Disk(_, DiskFault::Full(true))));
+    history.may_be_full = history.has_quota || history.fills_a_disk;
     history.retained_bytes = grid.retained_bytes();
     history.rollout = Rollout::new(plan);
     history.rounds = Rounds::new(plan)?;

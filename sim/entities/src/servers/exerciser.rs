@@ -39,7 +39,6 @@ pub(super) const PADDING: usize = 2_000;
 pub(super) struct Exerciser {
     pub(super) oracle: Oracle,
     quota: Quota,
-    has_quota: bool,
     features: Features,
     /// Whether background tasks have events. Only a subscriber that misses none can tell their order.
     emits: bool,
@@ -293,7 +292,6 @@ impl Exerciser {
             declarations: Vec::new(),
             oracle: Oracle::new(plan)?,
             quota: Quota::new(plan)?,
-            has_quota: plan.notes.contains_key(QUOTA.name),
             feed_changes: steps
                 .filter(|step| matches!(step, Directive::Add | Directive::Remove))
                 .collect(),
@@ -398,7 +396,7 @@ impl Application for Exerciser {
             (IGNORE, _) => Answer::Done(vec![state(own), Effect::Defer]),
             // Nothing would tell whether a full shard has held back such a run, so it must not grow.
             // Only such a plain deletion can run early.
-            ("delete", _) if self.has_quota || !self.io.is_empty() && choice.chance(500) => {
+            ("delete", _) if history.may_be_full || !self.io.is_empty() && choice.chance(500) => {
                 Answer::Done(vec![Effect::Delete, Effect::Return(ok(choice))])
             }
             ("delete", _) => Answer::Done([vec![Effect::Delete], step(task, choice)].concat()),
@@ -440,8 +438,7 @@ impl Application for Exerciser {
     }
 
     fn may_purge(&self, task: &Task) -> bool {
-        // A full shard renumbers the calls that are overtaken.
-        task.origin == Origin::Client && task.call.target.handler == "step" && !self.has_quota
+        task.origin == Origin::Client && task.call.target.handler == "step"
     }
 
     fn run_background_task(

@@ -108,16 +108,19 @@ impl Oracle {
                 }
             } else if history.is_feed(entity) {
                 check_feed_call(history, unexplained, call, reply)?;
-            } else if history.may_be_low_on_disk && code == "full" {
-                // Only an earlier attempt may have run. Any other run stays unexplained.
-                if request.attempts > 1 && unexplained.remove(call).is_some() {
-                    self.excuse("true-reply", FULL_ATTEMPT, history);
+            } else if code == "full" && history.may_be_full {
+                let stores_nothing = matches!(&*call.target.handler, "read" | "delete" | PEEK);
+                if stores_nothing && !history.fills_a_disk {
+                    return violated("quota", format!("{call} got `full`, but stores nothing"));
                 }
-            } else if code == "full" && matches!(&*call.target.handler, "read" | "delete" | PEEK) {
-                return violated("quota", format!("{call} got `full`, but stores nothing"));
-            } else if history.has_quota && code == "full" {
                 self.counts.hit("refused a call at the quota");
-                if request.attempts > 1 && unexplained.remove(call).is_some() {
+                // A full disk discards even a result that only returns, and the state can't show that.
+                let only_returns = |index: &usize| {
+                    matches!(history.deliveries[*index].effects(), [Effect::Return(_)])
+                };
+                if history.fills_a_disk && unexplained.get(call).is_some_and(only_returns) {
+                    unexplained.remove(call);
+                } else if request.attempts > 1 && unexplained.remove(call).is_some() {
                     self.excuse("true-reply", FULL_ATTEMPT, history);
                 }
             } else if code == "failed"

@@ -58,7 +58,7 @@ impl Supervisors<'_> {
             .flat_map(|run| history.rest_of_batch(run))
             .all(|index| !history.ahead[index].run.answer.deletes());
         // Nor may a batch return to the empty state, which a full shard also leaves by refusing it.
-        let may_delete = may_delete && !(history.has_quota && task.state.is_empty());
+        let may_delete = may_delete && !(history.may_be_full && task.state.is_empty());
         let mut message = runs[attempt].answer.encode(task);
         let mut batch = Vec::<usize>::new();
         for call in &task.further {
@@ -123,7 +123,9 @@ impl Supervisors<'_> {
         let Some(call) = choice.pick(&task.further) else {
             return 0;
         };
-        if !choice.on("chance").chance(250) || !application.may_purge(call) {
+        // A full shard renumbers the calls that are overtaken.
+        let may_purge = application.may_purge(call) && !history.may_be_full;
+        if !choice.on("chance").chance(250) || !may_purge {
             return 0;
         }
         history.purges.insert(call.id.clone(), call.call.clone());

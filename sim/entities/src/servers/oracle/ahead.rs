@@ -23,7 +23,7 @@ pub(super) fn check(history: &History, counts: &mut Sometimes) -> Checked {
                 // It may have run before a call that has left the entity as it was.
                 Place::Early => seen,
                 // In a full shard, a client's call may overtake older ones.
-                Place::First | Place::Further => latest.filter(|_| !history.has_quota),
+                Place::First | Place::Further => latest.filter(|_| !history.may_be_full),
             };
             if let Some(earlier) = earlier.filter(|earlier| task.time < earlier.time) {
                 let text = format!(
