@@ -193,14 +193,14 @@ class WithoutWorkers(Case):
         rows = [state("a", "{}"), item("a", "x", 1), state("b", '{"x":"é"}')]
         end = '{"kind":"end","complete":true,"lines":3}'
         self.assertIn("lacks some shards", self.load([*rows, end.replace("true", "false")], status=1)[1])
-        for lines in rows[1:], rows[::2], [], [*rows[:1], *rows]:
-            self.assertRegex(self.load([*lines, end], status=1)[1], f"has {len(lines)} lines?, but .* counts 3")
         last = rows[-1].encode()
         for length in range(1, len(last), 7):
             _, errors = self.entity("import", data=f"{rows[0]}\n".encode() + last[:length], status=1)
             self.assertIn("ends in the middle of line 2", errors)
         self.assertEqual(self.exported(), [])
-        self.assertIn("1 added", self.load(rows[:2])[0])
+        output, errors = self.load([*rows[:2], end])
+        self.assertIn("1 added", output)
+        self.assertIn("has 2 lines, but its `end` line counts 3", errors)
         self.assertIn("1 added", self.load([*rows, end, *rows, end])[0])
 
     def test_an_export_that_was_killed_is_refused(self) -> None:
@@ -221,9 +221,10 @@ class WithoutWorkers(Case):
                 state("a b", "{}"), item("a b", "x", 1), state("c", "{}")]
         self.load(rows)
         counted = f'{{"kind":"end","complete":true,"lines":{len(rows)}}}'
+        ends = [[], [counted], ['{"kind":"end","complete":true,"lines":0}']]
         for lost in range(len(rows) - 1):
             cut = [*rows[:lost], *rows[lost + 1:-1], state("c", '{"new":1}')]
-            _, errors = self.load(cut, "--overwrite", status=1)
+            _, errors = self.load([*cut, *ends[lost % len(ends)]], "--overwrite", status=1)
             self.assertIn("--overwrite would delete", errors)
         self.assertEqual(self.exported(), sorted(rows))
 

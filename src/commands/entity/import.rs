@@ -54,7 +54,7 @@ INPUT
     An item may have a `version`, which is 1 by default. Values are stored as written, without
     white space. Keep the `marks` that an exported line has. For each entity that it mentions, the
     input must contain all of that entity's lines. An `end` line is optional, but if it says that
-    the export is incomplete, or counts another number of lines, nothing is imported.
+    the export is incomplete, nothing is imported.
 
     Events, timers, pending work and dead letters can't be imported. If the input has any that the
     grid lacks, nothing is imported unless you pass --drop-pending.
@@ -101,18 +101,19 @@ impl Import {
         input.read(&client, &mut self.open()?)?;
         let entities = input.check_entities()?;
         input.mistakes.check()?;
-        input.check_end()?;
+        let doubt = input.doubt()?;
         let left_out = if self.drop_pending {
             input.others.clone()
         } else {
             input.check_pending(&self.client)?
         };
-        if input.end.is_none() {
+        if let Some(doubt) = doubt {
             if self.overwrite {
-                input.check_deletions(&client, &self.client)?;
+                input.check_deletions(&client, &self.client, &doubt)?;
             }
             print_error(
-                b"note: the input has no `end` line. If it is an export, it was filtered or cut short\n",
+                format!("note: {doubt}. If it is an export, it was filtered or cut short\n")
+                    .as_bytes(),
             );
         }
 

@@ -25,10 +25,11 @@ impl Input {
         self.end = Some(end);
     }
 
-    /// Fails if the input is not the whole export that its `end` line describes.
-    pub(super) fn check_end(&self) -> Result<(), Failure> {
+    /// Returns why the input may lack lines, unless it is known to be complete. `grep` may have
+    /// removed them on purpose. Fails if the export itself has left something out.
+    pub(super) fn doubt(&self) -> Result<Option<String>, Failure> {
         let Some(end) = &self.end else {
-            return Ok(());
+            return Ok(Some("the input has no `end` line".into()));
         };
         if !end.is_complete {
             return Err(Failure::denied(
@@ -36,23 +37,19 @@ impl Input {
                 "export again while all shards are up, or from another backup; to import only these lines, remove the `end` line",
             ));
         }
-        if let Some(expected) = end.lines.filter(|lines| *lines != self.lines) {
-            let found = counted(self.lines, "line");
-            return Err(Failure::denied(
-                format!(
-                    "nothing was imported: the input has {found}, but its `end` line counts {expected}"
-                ),
-                "export it or copy it again; if you have removed or added lines on purpose, remove the `end` line too",
-            ));
-        }
-        Ok(())
+        let found = counted(self.lines, "line");
+        let expected = end.lines.filter(|lines| *lines != self.lines);
+        Ok(expected
+            .map(|lines| format!("the input has {found}, but its `end` line counts {lines}")))
     }
 
-    /// Fails if an entity of the input has a stored state or item that the input lacks.
+    /// Fails if an entity of the input has a stored state or item that the input lacks. `doubt` says
+    /// why that may be an accident.
     pub(super) fn check_deletions(
         &mut self,
         client: &Entities,
         options: &ClientOptions,
+        doubt: &str,
     ) -> Result<(), Failure> {
         if !self.may_delete(client)? {
             return Ok(());
@@ -71,7 +68,7 @@ impl Input {
             let after = place(next.as_deref().unwrap_or_default());
             let is_imported = wanted[..2] == after[..2] || wanted[..2] == place(&before)[..2];
             if is_imported && wanted != after {
-                return Err(deletion(&Row::decode(&text)));
+                return Err(deletion(&Row::decode(&text), doubt));
             }
         }
         Ok(())
@@ -148,7 +145,7 @@ pub(super) fn list_stored(
     Ok(rows)
 }
 
-fn deletion(row: &Row<'_>) -> Failure {
+fn deletion(row: &Row<'_>, doubt: &str) -> Failure {
     let Row {
         entity_type,
         key,
@@ -163,8 +160,8 @@ fn deletion(row: &Row<'_>) -> Failure {
     };
     Failure::denied(
         escape_untrusted(&format!(
-            "nothing was imported: --overwrite would delete {what} of {entity_type} {key}, and the input has no `end` line"
+            "nothing was imported: --overwrite would delete {what} of {entity_type} {key}, and {doubt}"
         )),
-        r#"export again; or, if the input is complete, add the line {"kind":"end","complete":true}"#,
+        r#"export again; or, if the input is complete, make {"kind":"end","complete":true} its only `end` line"#,
     )
 }
