@@ -23,6 +23,8 @@ use std::collections::BTreeSet;
 
 /// Servers need time to notice a fault, and to recover from it.
 pub const RECENT_FAULT: Cause = Cause::new("a server, link or disk had just had a fault");
+const NO_LINKS: Cause =
+    Cause::new("dials timed out, since a round trip took longer than their timeout");
 
 /// A fault of a link, a disk, a clock or a running server.
 #[derive(Clone, Debug)]
@@ -45,6 +47,7 @@ pub struct Recovery {
     answer_time: Duration,
     needed: usize,
     tolerated: Vec<Change>,
+    can_open_links: bool,
     hosts: Hosts,
     net: Net,
     /// The settings that the next heal gives the network, if they differ.
@@ -84,6 +87,7 @@ impl Recovery {
             answer_time: Duration::ZERO,
             needed: usize::from(plan.hosts) / 2 + 1,
             tolerated: Vec::new(),
+            can_open_links: true,
             hosts: Hosts {
                 buffer: plan.net.buffer,
                 ..Hosts::default()
@@ -124,6 +128,14 @@ impl Recovery {
     #[must_use]
     pub fn tolerating(mut self, changes: Vec<Change>) -> Self {
         self.tolerated = changes;
+        self
+    }
+
+    /// Sets the servers' timeout for dials. If the plan's round trips take longer, no link opens, and
+    /// no protocol can make progress.
+    #[must_use]
+    pub fn opening_within(mut self, timeout: Duration) -> Self {
+        self.can_open_links = self.net.latency.times(2) + self.net.jitter < timeout;
         self
     }
 
@@ -259,6 +271,8 @@ impl Recovery {
             |fault: &Fault| !fault.is_tolerated && self.hosts.can_notice(&fault.change);
         if self.hosts.running.len() < self.needed {
             Err(Cause::TOO_FEW_SERVERS)
+        } else if !self.can_open_links {
+            Err(NO_LINKS)
         } else if self.repaired_net.is_some() || self.lasting.iter().any(is_noticed) {
             Err(Cause::LASTING_FAULT)
         } else {

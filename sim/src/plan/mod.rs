@@ -6,6 +6,7 @@ mod disk;
 mod limits;
 mod line;
 mod message;
+mod slow;
 mod stored_drafts;
 mod text;
 

@@ -60,7 +60,7 @@ fn overlap(one: &Range<Instant>, other: &Range<Instant>) -> bool {
 
 impl Faults {
     pub(super) fn new(plan: &Plan) -> Self {
-        let slow_disks = slow::slow_disks(plan).map(|(host, by)| (host.0.into(), by));
+        let slow_disks = plan.slow_disks().map(|(host, by)| (host.0.into(), by));
         Self {
             recovery: slow::recovery(plan, RECOVERY, PROGRESS_BOUND),
             detection: slow::times(plan).suspicion + slow::allowance(plan),
