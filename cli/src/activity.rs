@@ -15,10 +15,6 @@ pub(crate) struct ActivityReport {
     sent: u64,
     answered: u64,
     unsent: u64,
-    #[serde(default)]
-    pub(crate) refusing: u64,
-    #[serde(default)]
-    pub(crate) stalled: u64,
 }
 
 impl ActivityReport {
@@ -30,8 +26,6 @@ impl ActivityReport {
             sent: activity.sent,
             answered: activity.answered,
             unsent: activity.unsent,
-            refusing: activity.refusing,
-            stalled: activity.stalled,
         })
     }
 
@@ -42,8 +36,6 @@ impl ActivityReport {
         self.sent += other.sent;
         self.answered += other.answered;
         self.unsent += other.unsent;
-        self.refusing += other.refusing;
-        self.stalled += other.stalled;
         self
     }
 }

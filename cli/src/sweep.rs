@@ -10,10 +10,10 @@ use chatroom_host::failure::Failure;
 use chatroom_host::input::{self, duration};
 use chatroom_host::output::{print_error, print_line};
 use chatroom_sim::generate::Profile;
-use chatroom_sim::linearizability::UNDECIDED;
+use chatroom_sim::sometimes::Sometimes;
 use chatroom_sim::subject::{AnySubject, sweep_seed};
 use chatroom_sim::sweep::{SEEDS_FOR_ALL_CASES, Sweep, SweepReport};
-use chatroom_simulation::advice::{warn_of_refusals, warn_of_stalls, warn_of_undecided};
+use chatroom_sim::waiver::PROTOCOL;
 use clap::Args;
 use groups::{Group, Groups};
 use indicatif::{ProgressBar, ProgressStyle};
@@ -23,7 +23,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
-use std::{env, io};
+use std::{env, io, iter};
 use waivers::Waivers;
 
 /// The maximum size of a file of reports, in bytes.
@@ -56,6 +56,9 @@ pub struct SweepSeeds {
     /// assertion, and the first of each group is shrunk and reported.
     #[arg(long)]
     keep_going: bool,
+    /// Pass although most runs have not checked these properties, or any with `all`.
+    #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
+    accept_unchecked: Vec<String>,
     /// Print the counters of coverage even if a property is violated.
     #[arg(long)]
     coverage: bool,
@@ -190,18 +193,21 @@ impl ShardReport {
         Ok(())
     }
 
-    /// Prints the verdict for a sweep without a violation. It still fails if a required case never
-    /// occurred, or with at least [`SEEDS_FOR_ALL_CASES`] seeds if any case did not.
-    fn print_verdict(&self) -> Result<ExitCode, Failure> {
+    /// Prints the verdict for a sweep without a violation. It still fails if it has checked too
+    /// little, which `further` runs may help to decide, if a required case never occurred, or with at
+    /// least [`SEEDS_FOR_ALL_CASES`] seeds if any case did not.
+    fn print_verdict(&self, further: impl Iterator<Item = Sometimes>) -> Result<ExitCode, Failure> {
         self.print_cases()?;
         // Users' scripts compare the whole standard output of a passing sweep.
         if let Some(activity) = &self.activity {
             print_error(activity.to_string().as_bytes());
-            warn_of_refusals(activity.refusing);
-            warn_of_stalls(activity.stalled);
         }
-        print_error(self.waivers.describe(self.seeds).as_bytes());
-        warn_of_undecided(self.undecided());
+        let waivers = self.waivers.totals();
+        print_error(waivers.describe(self.seeds).as_bytes());
+        if let Some(shortfall) = waivers.shortfall(self.seeds, further) {
+            print_line(shortfall)?;
+            return Ok(ExitCode::FAILURE);
+        }
         let is_due = |case| self.seeds >= SEEDS_FOR_ALL_CASES || self.required.contains(case);
         let missing = self
             .cases
@@ -217,11 +223,6 @@ impl ShardReport {
         }
         print_line("no violation")?;
         Ok(ExitCode::SUCCESS)
-    }
-
-    /// Returns the number of histories whose linearizability was not judged.
-    fn undecided(&self) -> u64 {
-        self.cases.get(UNDECIDED).copied().unwrap_or(0)
     }
 
     fn add(&mut self, other: &Self) {
@@ -262,7 +263,11 @@ impl SweepSeeds {
             ));
         }
         let groups = Groups::default();
-        let swept = self.sweep(subject, &seeds, &groups);
+        let mut swept = self.sweep(subject, &seeds, &groups);
+        for name in &self.accept_unchecked {
+            let property = if name == "all" { PROTOCOL } else { name };
+            swept.waivers.accepted.insert(property.into());
+        }
         let (groups, mut failures) = groups.finish();
         failures.extend(swept.first);
         if swept.seeds == 0 {
@@ -303,7 +308,10 @@ impl SweepSeeds {
         }
         report.print_summary(format_args!(" of {}", self.profile), "")?;
         if failures.is_empty() {
-            return report.print_verdict();
+            // A limit on the time also holds for these.
+            let further = (report.shard.end..u64::MAX).take_while(|_| self.time.is_none());
+            let run = |seed| sweep_seed(subject, seed, self.profile).sometimes;
+            return report.print_verdict(further.map(run));
         }
         groups::print(&report.groups)?;
         for (seed, violation) in failures {
@@ -482,7 +490,7 @@ fn verdict(mut reports: Vec<ShardReport>) -> Result<ExitCode, Failure> {
         ))?;
         return Ok(ExitCode::FAILURE);
     }
-    total.print_verdict()
+    total.print_verdict(iter::empty())
 }
 
 /// Parses the value of `--seeds`: a range such as `50..100`, or a count, where `100` is `0..100`.
@@ -620,31 +628,26 @@ mod tests {
     }
 
     #[test]
-    fn undecided_histories_are_summed_over_shards() {
-        let mut total = part(0..10, 10);
-        assert_eq!(total.undecided(), 0);
-        let mut shard = part(10..20, 10);
-        shard.cases.insert(UNDECIDED.to_owned(), 2);
-        let line = serde_json::to_string(&shard).unwrap();
-        let shard = parse_report(Path::new("shard"), 1, &line).unwrap();
-        total.add(&shard);
-        total.add(&shard);
-        assert_eq!(total.undecided(), 4);
-    }
-
-    #[test]
     fn waivers_are_summed_over_shards() {
         let line = r#"{"run":"","sweep":{"start":0,"end":6},"shard":{"start":0,"end":3},"seeds":3,
-            "events":0,"simulated_us":0,"took_ms":0,"cases":{},"failure":null,"unchecked":{"order":2},
+            "events":0,"simulated_us":0,"took_ms":0,"cases":{},"failure":null,"unchecked":{"order":2},"excused":1,
             "waivers":[{"property":"order","cause":"it rained","partial":false,"runs":2}]}"#;
         let mut total: ShardReport = serde_json::from_str(line).unwrap();
         total.add(&total.clone());
         assert_eq!(
-            total.waivers.describe(total.seeds),
+            total.waivers.totals().describe(total.seeds),
             "did not check order in 4 of the runs, because it rained\n\
              least checked: order, in 2 of 6 runs (33 %)\n\
-             warning: only 2 of 6 runs checked order to the end\n"
+             partial excuses: in 2 of 6 runs (33 %)\n"
         );
+        for _ in 0..6 {
+            total.add(&total.clone());
+        }
+        let status = |total: &ShardReport| total.print_verdict(iter::empty()).ok();
+        assert_eq!(status(&total), Some(ExitCode::FAILURE));
+        let accepting = line.replace("\"excused\":1", r#""accepted":["order"]"#);
+        total.add(&serde_json::from_str(&accepting).unwrap());
+        assert_eq!(status(&total), Some(ExitCode::SUCCESS));
     }
 
     #[test]

@@ -52,12 +52,6 @@ pub struct Activity {
     pub answered: u64,
     /// The number of requests that never left their clients, for lack of a working connection.
     pub unsent: u64,
-    /// The number of runs in which the servers refused every request after they should have
-    /// recovered. Only a checker that understands the replies can count these.
-    pub refusing: u64,
-    /// The number of runs in which servers that should have recovered did so only after further
-    /// requests.
-    pub stalled: u64,
 }
 
 impl Activity {
@@ -67,8 +61,6 @@ impl Activity {
             sent: 0,
             answered: 0,
             unsent: 0,
-            refusing: 0,
-            stalled: 0,
         }
     }
 
@@ -99,7 +91,5 @@ impl Activity {
         self.sent += other.sent;
         self.answered += other.answered;
         self.unsent += other.unsent;
-        self.refusing += other.refusing;
-        self.stalled += other.stalled;
     }
 }

@@ -12,6 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct Sometimes {
     cases: BTreeMap<&'static str, u64>,
     required: BTreeSet<&'static str>,
+    /// The properties that a sweep may leave unchecked.
+    pub(crate) accepted: BTreeSet<&'static str>,
     /// When each waiver first applied, by its property, its cause and whether it is partial.
     waivers: BTreeMap<(&'static str, Cause, bool), Instant>,
     /// The engine's counts of faults and requests. These are not cases, so
@@ -26,6 +28,7 @@ impl Sometimes {
         Self {
             cases: BTreeMap::new(),
             required: BTreeSet::new(),
+            accepted: BTreeSet::new(),
             waivers: BTreeMap::new(),
             activity: Activity::new(),
         }
@@ -57,6 +60,11 @@ impl Sometimes {
     /// still checked.
     pub fn excuse(&mut self, property: &'static str, cause: Cause, at: Instant) {
         self.add_waiver((property, cause, true), at);
+    }
+
+    /// Lets a sweep pass although most of its runs have waived `property`.
+    pub fn accept_unchecked(&mut self, property: &'static str) {
+        self.accepted.insert(property);
     }
 
     fn add_waiver(&mut self, key: (&'static str, Cause, bool), at: Instant) {
@@ -92,6 +100,7 @@ impl Sometimes {
     pub fn merge(&mut self, other: &Self) {
         self.activity.merge(&other.activity);
         self.required.extend(&other.required);
+        self.accepted.extend(&other.accepted);
         for (key, at) in &other.waivers {
             self.add_waiver(*key, *at);
         }

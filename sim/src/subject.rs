@@ -16,6 +16,7 @@ use crate::sometimes::Sometimes;
 use crate::sweep::Verdict;
 use crate::sweep::watch::Watch;
 use crate::trace::{Record, Recorder};
+use crate::waiver::PROTOCOL;
 use chatroom_machine::Instant;
 
 /// A system under test: a protocol's servers, with a plan generator and a checker.
@@ -276,7 +277,12 @@ pub fn run_seed(subject: &dyn AnySubject, seed: u64, profile: Profile) -> Judged
 /// # Panics
 /// If the generator creates a plan that is out of bounds.
 pub fn sweep_seed(subject: &dyn AnySubject, seed: u64, profile: Profile) -> Verdict {
-    generated(seed, subject.seed_verdict(seed, profile))
+    let mut verdict = generated(seed, subject.seed_verdict(seed, profile));
+    if profile == Profile::Bytes {
+        // This profile asks only whether servers panic, hang or flood the network.
+        verdict.sometimes.accept_unchecked(PROTOCOL);
+    }
+    verdict
 }
 
 fn generated<T>(seed: u64, result: Result<T, PlanError>) -> T {

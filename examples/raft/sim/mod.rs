@@ -29,7 +29,6 @@ pub(super) fn simulation(flags: Flags) -> Simulation<Breakable> {
     let simulation = Simulation::<Breakable>::new(request)
         .configure(move |config| config.protocol.1 = flags.broken)
         .unreliable_messages()
-        .early_faults(true)
         .describe_states(|server| describe(&server.raft))
         .observer(|_| Safety::default())
         .linearizable(model::checker())

@@ -106,7 +106,8 @@ EXAMPLE
 
 EXIT STATUS
     0  no violation
-    1  a property was violated, an expected case never occurred, or no seed was run
+    1  a property was violated or left unchecked in most runs, an expected case never occurred, or
+       no seed was run
     2  the command line is wrong")]
     Sweep(With<SweepSeeds>),
     /// Combine the reports of a sweep's shards.

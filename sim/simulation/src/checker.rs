@@ -1,27 +1,32 @@
 //! Checks the properties of a [`Simulation`] during one run.
 
 use crate::advice::SAVED_PROPERTY;
+use crate::checks::Check;
 use crate::cluster::{self, Cluster, Version};
-use crate::simulation::{Assertion, Simulation, Situation};
+use crate::heartbeats::Heartbeats;
+use crate::simulation::{Assertion, Demands, Simulation, Situation};
 use crate::unanswered::Unanswered;
-use chatroom_core::{Node, NodeEvent, Protocol};
+use chatroom_core::{Node, NodeEvent, Protocol, Times};
 use chatroom_machine::{Instant, Machine};
-use chatroom_sim::linearizability::{Linearizability, Model};
 use chatroom_sim::lines::{ByLine, LineObserver};
-use chatroom_sim::names::{Client, Host, Peer};
-use chatroom_sim::observer::{Context, DiskEvent, Event, Observer, Violation};
+use chatroom_sim::names::{Client, Host};
+use chatroom_sim::observer::{Context, DiskEvent, Ending, Event, Observer, Violation};
 use chatroom_sim::plan::{Change, DiskFault, Plan};
 use chatroom_sim::recovery::Recovery;
 use chatroom_sim::sometimes::Sometimes;
 use chatroom_sim::waiver::{Cause, PROTOCOL};
-use chatroom_sim::wire::Stream;
 use std::cell::Cell;
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
 
+/// The property that servers which have recovered complete some operation of the model.
+pub(crate) const AVAILABILITY: &str = "availability";
+/// The property that only the plan ends a server.
+pub(crate) const EXIT: &str = "exit";
 /// The coverage counter of the runs whose liveness properties were checked.
 const LIVENESS_CHECKED: &str = "liveness checked";
 const LOST_DISK: Cause = Cause::new("a disk was lost, and `lost_disks` is not set");
+const WEAKENED: Cause =
+    Cause::new("the servers refused everything while one was down, or after a lost disk");
 const NO_SUCH_PROPERTY: Cause = Cause::new("the simulation has no property of that name");
 
 /// The checker of one run of a [`Simulation`], which [`Subject::prepare`] creates.
@@ -42,16 +47,24 @@ pub struct Checker<P: Protocol> {
     lines: ByLine<Lines>,
     recovery: Recovery,
     unanswered: Unanswered,
-    /// When replies begin to count as after the recovery, at the earliest. Protocols may refuse
-    /// requests under the load that ends with the heal.
+    /// When replies begin to count as after the recovery, at the earliest.
     unloaded: Instant,
-    recovers_when_idle: Option<bool>,
-    /// Whether a liveness property was false when it was due, before further requests.
-    has_stalled: bool,
+    demands: Demands,
+    /// How many servers must be running for `availability`. The default of a majority suits too few
+    /// protocols for a check that the user has not written.
+    serves_with: u16,
+    has_lost_disk: bool,
+    /// The servers that the plan has told to shut down.
+    stopping: BTreeSet<Host>,
+    /// The early returns of the properties of [`Simulation::always`], and the names of those that
+    /// have been checked at some time.
+    skipped: Sometimes,
+    ever_checked: BTreeSet<&'static str>,
     was_liveness_checked: bool,
     /// What had been answered when the servers had to have recovered.
     at_recovery: Option<Answers>,
-    has_only_refused: bool,
+    /// The step at which each server was first sent an operation since then.
+    asked: BTreeMap<Host, u64>,
     /// The state in which the properties of [`Simulation::always`] were last checked.
     checked: Option<Version>,
     /// The step of the latest input or output of any server, which a report marks as the cause of a
@@ -63,13 +76,16 @@ pub struct Checker<P: Protocol> {
 }
 
 impl<P: Protocol> Checker<P> {
-    pub(crate) fn new(simulation: &Simulation<P>, plan: &Plan) -> Self
+    pub(crate) fn new(simulation: &Simulation<P>, plan: &Plan, times: &Times) -> Self
     where
         P: 'static,
     {
         let mut cases = Sometimes::new();
         for (name, _) in &simulation.situations {
             cases.require(name);
+        }
+        for name in &simulation.accepted {
+            cases.accept_unchecked(name);
         }
         if plan
             .saved_for()
@@ -78,6 +94,8 @@ impl<P: Protocol> Checker<P> {
             cases.waive(SAVED_PROPERTY, NO_SUCH_PROPERTY, Instant::ZERO);
         }
         let heal = Some(plan.phases.heal).filter(|heal| *heal < plan.phases.end);
+        let patience = simulation.faults.recovery_time + simulation.slowness.allowance(plan);
+        let serves_with = simulation.faults.progresses_with.unwrap_or(plan.hosts);
         Self {
             is_waived: false,
             tolerates_lost_disks: simulation.faults.lost_disks > 0,
@@ -88,20 +106,23 @@ impl<P: Protocol> Checker<P> {
             eventually: simulation.eventually.clone(),
             checks: simulation.checks.iter().map(|new| new(plan)).collect(),
             lines: ByLine::default(),
-            recovery: Recovery::new(plan, simulation.faults.recovery_time)
-                .answering_within(simulation.faults.recovery_time)
+            recovery: Recovery::new(plan, patience)
+                .answering_within(patience)
+                .tolerating(simulation.slowness.tolerated(plan))
+                .opening_within(times.dial.min(times.greeting))
                 .resizing(P::RESIZES.then_some(plan.hosts))
                 .needing(simulation.faults.needed_servers(plan.hosts)),
             unanswered: Unanswered::new(heal),
-            unloaded: heal.unwrap_or(Instant::ZERO) + simulation.faults.recovery_time,
-            // Only a panic that unwinds can be a mere warning.
-            recovers_when_idle: simulation
-                .recovers_when_idle
-                .or(cfg!(panic = "abort").then_some(false)),
-            has_stalled: false,
+            unloaded: heal.unwrap_or(Instant::ZERO) + patience,
+            demands: simulation.demands,
+            serves_with: serves_with.min(plan.hosts),
+            has_lost_disk: false,
+            stopping: BTreeSet::new(),
+            skipped: Sometimes::new(),
+            ever_checked: BTreeSet::new(),
             was_liveness_checked: false,
             at_recovery: None,
-            has_only_refused: false,
+            asked: BTreeMap::new(),
             checked: None,
             last_activity: None,
             heartbeats: Heartbeats::default(),
@@ -111,18 +132,20 @@ impl<P: Protocol> Checker<P> {
 
     pub(crate) fn coverage(&self) -> Sometimes {
         let mut cases = self.cases.clone();
+        for waiver in self.skipped.waivers() {
+            if self.ever_checked.contains(waiver.property) {
+                cases.excuse(waiver.property, waiver.cause, waiver.at);
+            } else {
+                cases.waive(waiver.property, waiver.cause, waiver.at);
+            }
+        }
         if self.is_waived {
             return cases;
         }
         for check in &self.checks {
             cases.merge(&check.coverage());
         }
-        cases.activity.refusing = self.has_only_refused.into();
-        cases.activity.stalled = self.has_stalled.into();
-        if !self.eventually.is_empty() {
-            cases.expect(LIVENESS_CHECKED);
-            cases.add(LIVENESS_CHECKED, self.was_liveness_checked.into());
-        }
+        cases.add(LIVENESS_CHECKED, self.was_liveness_checked.into());
         cases
     }
 
@@ -142,8 +165,8 @@ impl<P: Protocol> Checker<P> {
         let operations = self.checks.iter().map(|check| check.operations());
         Answers {
             lines: self.lines.observer().replies.len(),
-            completed: operations.clone().map(|(completed, _)| completed).sum(),
-            refused: operations.map(|(_, refused)| refused).sum(),
+            requested: operations.clone().map(|(requested, _)| requested).sum(),
+            completed: operations.map(|(_, completed)| completed).sum(),
         }
     }
 
@@ -155,7 +178,6 @@ impl<P: Protocol> Checker<P> {
         if moment == Moment::Any && self.always.is_empty() && self.unreached.is_empty() {
             return Ok(());
         }
-        let at_end = (moment == Moment::End).then(|| self.answers());
         let Lines { requests, replies } = self.lines.observer();
         let recovered = self.at_recovery.map_or(replies.len(), |then| then.lines);
         let cluster = Cluster {
@@ -171,8 +193,9 @@ impl<P: Protocol> Checker<P> {
         if std::mem::replace(&mut self.checked, version) != version {
             for (name, check) in &self.always {
                 Violation::unless_panics(name, self.last_activity, || check(&cluster))?;
-                if let Some(cause) = cluster.waived.take() {
-                    self.cases.excuse(name, cause, context.now);
+                match cluster.waived.take() {
+                    Some(cause) => self.skipped.excuse(name, cause, context.now),
+                    None => _ = self.ever_checked.insert(name),
                 }
             }
             for (name, holds) in &self.unreached {
@@ -190,47 +213,113 @@ impl<P: Protocol> Checker<P> {
             Violation::unless_panics(name, steps.clone(), || check(&cluster))
         };
         if moment == Moment::Idle {
-            let result = self.eventually.iter().try_for_each(evaluate);
-            if self.recovers_when_idle == Some(true) {
-                return result;
-            }
-            self.has_stalled |= result.is_err();
-            return Ok(());
+            return self.eventually.iter().try_for_each(evaluate);
         }
         let why_not_due = self.recovery.why_not_due(context.now);
-        if let Some((then, now)) = self
-            .at_recovery
-            .zip(at_end)
-            .filter(|_| why_not_due.is_none())
-        {
-            self.has_only_refused = now.completed == then.completed && now.refused > then.refused;
-        }
+        let mut excuse = None;
         for property in &self.eventually {
             if why_not_due.is_none() {
                 evaluate(property)?;
             }
-            match why_not_due.or(cluster.waived.take()) {
+            let waived = why_not_due.or(cluster.waived.take());
+            match waived {
                 Some(cause) => self.cases.waive(property.0, cause, context.now),
                 None => self.was_liveness_checked = true,
             }
+            excuse = excuse.or(waived);
+        }
+        let running = cluster.servers().count();
+        self.check_availability(context.now, running, excuse)
+    }
+
+    /// Checks that some operation has completed since the recovery, if each of the `running` servers
+    /// was asked. Any of them may be the only one that serves, and shrinking removes requests.
+    /// `excuse` is why the user's own properties expect no progress, if they do not.
+    fn check_availability(
+        &mut self,
+        now: Instant,
+        running: usize,
+        excuse: Option<Cause>,
+    ) -> Result<(), Violation> {
+        let completed = self.answers().completed;
+        let is_unavailable = self.demands.complete_operations
+            && self.asked.len() == running
+            && self
+                .at_recovery
+                .is_some_and(|then| then.completed == completed);
+        if !is_unavailable {
+            return Ok(());
+        }
+        let is_weakened = running < self.serves_with.into() || self.has_lost_disk;
+        let excuse = self.recovery.why_not_due(now).or(excuse);
+        if let Some(cause) = excuse.or(is_weakened.then_some(WEAKENED)) {
+            self.cases.excuse(AVAILABILITY, cause, now);
+            return Ok(());
+        }
+        Violation::unless(false, AVAILABILITY, self.asked.values().copied(), || {
+            "every server was sent an operation after the recovery time, and none completed. If \
+             the servers may refuse everything, set `completes_operations(false)`"
+                .into()
+        })
+    }
+
+    /// Checks that a server ends only because of the plan.
+    fn check_exit<E>(&mut self, step: u64, event: &Event<'_, E>) -> Result<(), Violation> {
+        match *event {
+            Event::Change { change } => match *change {
+                Change::Stop(host) => _ = self.stopping.insert(host),
+                Change::Resize(host, size) if P::RESIZES && host.0 >= size => {
+                    _ = self.stopping.insert(host)
+                }
+                _ => {}
+            },
+            Event::Started { who } => _ = self.stopping.remove(&who.host),
+            Event::Ended { who, how } if self.demands.keep_running => {
+                let is_planned = match how {
+                    Ending::Killed(_) => true,
+                    Ending::Crashed | Ending::Done => self.stopping.contains(&who.host),
+                    // The engine checks that a fault explains why a server rejects its disk.
+                    Ending::Failed => !P::VOLUMES.is_empty(),
+                };
+                return Violation::unless(is_planned, EXIT, [step], || {
+                    format!(
+                        "server {who} exited by itself. If servers may, call `intended_exits()`"
+                    )
+                });
+            }
+            _ => {}
         }
         Ok(())
     }
 
     /// Follows the recovery, and notes from when on replies and connections count as after it.
-    fn follow_recovery<E>(&mut self, now: Instant, event: &Event<'_, E>) {
+    fn follow_recovery<E>(&mut self, context: &Context<'_, Node<P>>, event: &Event<'_, E>) {
+        let now = context.now;
         self.recovery.observe(now, event);
-        let has_restarted = matches!(event, Event::Started { .. } | Event::Ended { .. });
-        if has_restarted || !self.recovery.struck().is_empty() {
+        let struck = self.recovery.struck();
+        if matches!(event, Event::Started { .. } | Event::Ended { .. }) || !struck.is_empty() {
             self.unanswered.clear();
         }
-        let has_recovered = self.recovery.why_not_recovered(now).is_none();
-        self.unanswered.observe(now, has_recovered, event);
-        if now < self.unloaded || !has_recovered {
+        let is_loss = |fault: &Change| matches!(fault, Change::Disk(_, DiskFault::Lose));
+        self.has_lost_disk |= struck.iter().any(is_loss);
+        // Protocols may drop requests under the load that ends with the heal.
+        if now < self.unloaded || self.recovery.why_not_recovered(now).is_some() {
             self.at_recovery = None;
+            self.asked.clear();
         } else if self.at_recovery.is_none() {
             self.at_recovery = Some(self.answers());
         }
+        let must_serve = self.must_serve(context, event).is_some();
+        self.unanswered.observe(now, must_serve, event);
+    }
+
+    /// Returns the server to which a client sends, if that server must answer.
+    fn must_serve<E>(&self, context: &Context<'_, Node<P>>, event: &Event<'_, E>) -> Option<Host> {
+        let Event::ClientSent { client, link, .. } = *event else {
+            return None;
+        };
+        let is_reached = self.unanswered.is_open(link) && context.machine(client.host).is_some();
+        (is_reached && self.at_recovery.is_some()).then_some(client.host)
     }
 }
 
@@ -253,12 +342,12 @@ impl<P: Protocol> Observer<Node<P>> for Checker<P> {
             return Ok(());
         }
         if matches!(event, Event::ClientSent { .. })
-            && self.recovers_when_idle != Some(false)
+            && self.demands.recover_when_idle
             && self.recovery.why_not_due(context.now).is_none()
         {
             self.check_states(context, Moment::Idle)?;
         }
-        self.follow_recovery(context.now, event);
+        self.follow_recovery(context, event);
         let mut faults = self.recovery.struck().iter();
         if let Some(cause) = faults.find_map(|fault| self.beyond_fault_model(fault)) {
             self.is_waived = true;
@@ -267,8 +356,16 @@ impl<P: Protocol> Observer<Node<P>> for Checker<P> {
             let mut checks = self.checks.iter_mut();
             return checks.try_for_each(|check| check.check_so_far(context));
         }
+        self.check_exit(context.step, event)?;
+        let server = self.must_serve(context, event);
+        let before = server.map(|host| (host, self.answers().requested));
         for check in &mut self.checks {
             check.observe(context, event)?;
+        }
+        if let Some((host, requested)) = before
+            && self.answers().requested > requested
+        {
+            self.asked.entry(host).or_insert(context.step);
         }
         self.lines.observe(context, event)?;
         if let Event::Ended { who, .. } = event {
@@ -296,41 +393,6 @@ impl<P: Protocol> Observer<Node<P>> for Checker<P> {
     }
 }
 
-/// Follows what each server writes to its links with peers, and what it reads from them. Only there
-/// does the core have lines of its own, and only between the protocol's messages.
-#[derive(Default)]
-struct Heartbeats(BTreeMap<(u64, Host), [Stream; 2]>);
-
-impl Heartbeats {
-    /// Returns whether an event only moves the core's own lines, which no handler sees. Must see all
-    /// events in order.
-    fn recognise<E>(&mut self, event: &Event<'_, E>) -> bool {
-        match *event {
-            Event::Opened {
-                who,
-                link,
-                peer: Peer::Host(_),
-                ..
-            } => {
-                self.0.insert((link, who.host), Default::default());
-                false
-            }
-            Event::Sent {
-                who, link, bytes, ..
-            }
-            | Event::Received {
-                who, link, bytes, ..
-            } => self.0.get_mut(&(link, who.host)).is_some_and(|streams| {
-                let stream = &mut streams[usize::from(matches!(event, Event::Sent { .. }))];
-                let mut is_upkeep = bytes.ends_with(b"\n");
-                stream.push(bytes, |message| is_upkeep &= message.body().is_none());
-                is_upkeep
-            }),
-            _ => false,
-        }
-    }
-}
-
 /// Returns whether an event can occur while a server has recovered only some of its records.
 const fn may_show_partial_state<E>(event: &Event<'_, E>) -> bool {
     use DiskEvent::{Failed, Recovered, RecoveryDone};
@@ -343,91 +405,13 @@ const fn may_show_partial_state<E>(event: &Event<'_, E>) -> bool {
     )
 }
 
-/// The replies up to some moment.
+/// The replies and operations up to some moment.
 #[derive(Clone, Copy, Debug, Default)]
 struct Answers {
     lines: usize,
-    /// The operations that a check knows to have completed, and to have been refused.
+    /// The model's operations.
+    requested: u64,
     completed: u64,
-    refused: u64,
-}
-
-/// An observer with coverage counters.
-pub(crate) trait Check<P: Protocol>: Observer<Node<P>> {
-    fn coverage(&self) -> Sometimes;
-
-    /// Makes the checks of safety that would otherwise wait for the end of the run.
-    fn check_so_far(&mut self, _: &Context<'_, Node<P>>) -> Result<(), Violation> {
-        Ok(())
-    }
-
-    /// Returns how many operations have completed, and how many were refused.
-    fn operations(&self) -> (u64, u64) {
-        (0, 0)
-    }
-}
-
-impl<P: Protocol, M: Model> Check<P> for Linearizability<M> {
-    fn coverage(&self) -> Sometimes {
-        self.sometimes()
-    }
-
-    fn check_so_far(&mut self, context: &Context<'_, Node<P>>) -> Result<(), Violation> {
-        self.observe(context, &Event::Over)
-    }
-
-    fn operations(&self) -> (u64, u64) {
-        self.outcomes()
-    }
-}
-
-/// An observer without coverage counters.
-pub(crate) struct Observed<O>(pub(crate) O);
-
-impl<M: Machine, O: Observer<M>> Observer<M> for Observed<O> {
-    fn observe(
-        &mut self,
-        context: &Context<'_, M>,
-        event: &Event<'_, M::Event>,
-    ) -> Result<(), Violation> {
-        self.0.observe(context, event)
-    }
-}
-
-impl<P: Protocol, O: Observer<Node<P>>> Check<P> for Observed<O> {
-    fn coverage(&self) -> Sometimes {
-        Sometimes::new()
-    }
-}
-
-/// A property of the protocol's events, with its state.
-pub(crate) struct EventCheck<S, F> {
-    name: &'static str,
-    state: S,
-    check: Arc<F>,
-}
-
-impl<S: Default, F> EventCheck<S, F> {
-    pub(crate) fn new(name: &'static str, check: Arc<F>) -> Self {
-        let state = S::default();
-        Self { name, state, check }
-    }
-}
-
-impl<P: Protocol, S, F: Fn(&mut S, u32, &P::Event)> Observer<Node<P>> for EventCheck<S, F> {
-    fn observe(
-        &mut self,
-        context: &Context<'_, Node<P>>,
-        event: &Event<'_, NodeEvent<P::Event>>,
-    ) -> Result<(), Violation> {
-        if let Event::Emitted { who, event, .. } = event
-            && let NodeEvent::Protocol(event) = event
-        {
-            let check = || (self.check)(&mut self.state, who.host.0.into(), event);
-            return Violation::unless_panics(self.name, [context.step], check);
-        }
-        Ok(())
-    }
 }
 
 /// Collects the lines that clients send and receive.

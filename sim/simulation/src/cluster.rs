@@ -55,8 +55,9 @@ impl<'a, P: Protocol> Cluster<'a, P> {
         self.replies_after_recovery
     }
 
-    /// Returns how many requests are unanswered on the connections that were opened after the last
-    /// fault and the last start. Each line from a server counts as one answer.
+    /// Returns how many requests are unanswered that no fault has affected: those that were sent after
+    /// the recovery time, and those on connections that were opened after the last fault and start.
+    /// Each line from a server counts as one answer.
     #[must_use]
     pub const fn unanswered(&self) -> usize {
         self.unanswered
@@ -64,7 +65,7 @@ impl<'a, P: Protocol> Cluster<'a, P> {
 
     /// Records that the calling property returns without having checked anything, so that the run
     /// does not count as checked. `cause` is a clause that can follow "because", such as "the
-    /// witness was down".
+    /// witness was down". A sweep [fails](crate::Simulation::accept_unchecked) if most runs do so.
     pub fn waive(&self, cause: &'static str) {
         self.waived.set(Some(Cause::new(cause)));
     }

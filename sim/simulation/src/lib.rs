@@ -17,10 +17,13 @@
 #[doc(hidden)]
 pub mod advice;
 mod checker;
+mod checks;
 mod cluster;
 mod conflicts;
+mod heartbeats;
 mod settings;
 mod simulation;
+mod slowness;
 mod testing;
 #[cfg(test)]
 mod tests;

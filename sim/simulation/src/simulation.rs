@@ -1,10 +1,12 @@
 //! The builder of a simulation, and its implementation of the simulator's traits.
 
-use crate::checker::{Check, Checker, EventCheck, Observed};
+use crate::checker::{AVAILABILITY, Checker, EXIT};
+use crate::checks::{Check, EventCheck, Observed};
 use crate::cluster::Cluster;
 use crate::conflicts::Classify;
+use crate::slowness::Slowness;
 use crate::{advice, settings, workload};
-use chatroom_core::{Config, Node, Protocol};
+use chatroom_core::{Config, Node, Protocol, Times};
 use chatroom_machine::{Duration, VolumeId};
 use chatroom_sim::engine::{Spawn, World, is_own_property};
 use chatroom_sim::generate::{Draft, FaultModel, Profile};
@@ -51,6 +53,24 @@ fn check_starts(most_down: Option<u16>, plan: &Plan) -> Result<(), PlanError> {
     }
 }
 
+#[track_caller]
+fn check_delay(delay: Duration) -> Duration {
+    let micros = delay.as_micros();
+    assert!(
+        micros <= 60_000_000,
+        "a delay of {micros} µs: expected at most a minute"
+    );
+    delay
+}
+
+/// What servers must do unless the user says otherwise.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Demands {
+    pub(crate) recover_when_idle: bool,
+    pub(crate) complete_operations: bool,
+    pub(crate) keep_running: bool,
+}
+
 /// A simulation of the protocol `P`: its workload, and the properties that every run must satisfy.
 ///
 /// A property is a function that panics if it is violated, usually through `assert!`. Its name
@@ -70,13 +90,17 @@ pub struct Simulation<P: Protocol> {
     /// The limit on shrinking in the test methods.
     pub(crate) budget: Budget,
     pub(crate) servers: Option<u16>,
-    /// Whether servers recover without requests, if the user has said so.
-    pub(crate) recovers_when_idle: Option<bool>,
+    pub(crate) demands: Demands,
     pub(crate) faults: FaultModel,
+    pub(crate) slowness: Slowness,
+    /// The properties that a sweep may leave unchecked.
+    pub(crate) accepted: Vec<&'static str>,
     /// What the model knows about requests, if there is one.
     pub(crate) model: Option<Arc<dyn Classify>>,
     /// The seed of the plan for which this simulation is the world.
     seed: u64,
+    /// The core's timeouts in that plan.
+    times: Times,
     /// Whether a checker is given the plan, and so may rely on it being complete.
     reads_plans: bool,
     pub(crate) always: Vec<Assertion<P>>,
@@ -107,19 +131,26 @@ impl<P: Protocol + 'static> Simulation<P> {
             describe_state: None,
             budget: Budget::default(),
             servers: None,
-            recovers_when_idle: None,
+            demands: Demands {
+                recover_when_idle: true,
+                complete_operations: true,
+                keep_running: true,
+            },
             faults: FaultModel {
                 has_volumes: !P::VOLUMES.is_empty(),
                 can_resize: P::RESIZES,
                 ..FaultModel::default()
             },
+            slowness: Slowness::default(),
+            accepted: Vec::new(),
             model: None,
             seed: 0,
+            times: Times::default(),
             reads_plans: false,
             always: Vec::new(),
             eventually: Vec::new(),
             situations: Vec::new(),
-            names: Vec::new(),
+            names: vec![EXIT],
             checks: Vec::new(),
             options: String::new(),
         }
@@ -184,6 +215,39 @@ impl<P: Protocol + 'static> Simulation<P> {
             P::WORD
         );
         self.faults.unreliable_messages = true;
+        self
+    }
+
+    /// Declares that the protocol makes progress while each message between servers takes up to
+    /// `latency`. One run in five is then that slow from start to end, which finds timeouts that are
+    /// too short. By default a message takes at most 25 ms once the faults are over.
+    ///
+    /// In those runs, the recovery time grows by twenty such delays, and the defaults of the core's
+    /// [timeouts](Config::times) by a round trip.
+    ///
+    /// # Panics
+    /// If `latency` is above a minute.
+    pub fn slow_links(mut self, latency: Duration) -> Self {
+        self.slowness.links = Some(check_delay(latency));
+        self
+    }
+
+    /// Declares that the protocol makes progress while each sync takes up to `delay` longer. In one run
+    /// in five, one disk or all are then that slow from start to end, and the recovery time grows by ten
+    /// such delays.
+    ///
+    /// # Panics
+    /// If `delay` is above a minute.
+    pub fn slow_disks(mut self, delay: Duration) -> Self {
+        self.slowness.disks = Some(check_delay(delay));
+        self
+    }
+
+    /// Declares that servers end themselves on purpose, with [`crash`](chatroom_core::Context::crash) or
+    /// [`shut_down`](chatroom_core::Context::shut_down). Such a server then counts as one that the plan has
+    /// killed. By default it violates `exit`.
+    pub const fn intended_exits(mut self) -> Self {
+        self.demands.keep_running = false;
         self
     }
 
@@ -266,10 +330,28 @@ impl<P: Protocol + 'static> Simulation<P> {
     ///
     /// A run ends with requests to every server, and those may repair a server that would otherwise
     /// have stayed behind for ever. So the properties of [`eventually`](Self::eventually) are also
-    /// evaluated before such requests. By default a sweep warns if they do not hold then. With `true`
-    /// that is a violation. `false` suits a protocol that relies on requests, as read repair does.
-    pub fn recovers_when_idle(mut self, is_required: bool) -> Self {
-        self.recovers_when_idle = Some(is_required);
+    /// evaluated before such requests. `false` turns that off, and suits a protocol that relies on
+    /// requests, as read repair does.
+    pub const fn recovers_when_idle(mut self, is_required: bool) -> Self {
+        self.demands.recover_when_idle = is_required;
+        self
+    }
+
+    /// Sets whether servers that have recovered must complete some operation of the
+    /// [model](Self::linearizable). By default, a run violates `availability` if every server has been
+    /// asked since then, and none has. `false` suits a service that may rightly refuse everything.
+    pub const fn completes_operations(mut self, is_required: bool) -> Self {
+        self.demands.complete_operations = is_required;
+        self
+    }
+
+    /// Lets a sweep pass although it has hardly checked `property`.
+    ///
+    /// By default a sweep fails if most of its runs have [waived](Cluster::waive) a property, or had
+    /// no operation for the model to check, or if over a tenth have an undecided history. If it has so
+    /// few seeds that this may be chance, it first tries further ones.
+    pub fn accept_unchecked(mut self, property: &'static str) -> Self {
+        self.accepted.push(property);
         self
     }
 
@@ -337,7 +419,8 @@ impl<P: Protocol + 'static> Simulation<P> {
     /// The model also tells the search which requests conflict, and which only read. Some seeds then
     /// have a few writes to one key, followed only by reads.
     pub fn linearizable<M: Model + 'static>(mut self, checker: Linearizability<M>) -> Self {
-        self.names.extend(["linearizability", "unique-requests"]);
+        self.names
+            .extend(["linearizability", "unique-requests", AVAILABILITY]);
         self.model = Some(Arc::new(checker.clone()));
         self.checks
             .push(Arc::new(move |_| Box::new(checker.clone())));
@@ -394,6 +477,7 @@ impl<P: Protocol + 'static> Simulation<P> {
             seed: args.seed,
             incarnation: u64::from(args.incarnation) + 1,
             observe: true,
+            times: self.times.clone(),
             ..Config::new(args.host.0.into(), args.hosts.into())
         };
         for configure in &self.settings {
@@ -450,7 +534,9 @@ impl<P: Protocol + 'static> Subject for Simulation<P> {
                 let mut world = self.clone();
                 world.seed = plan.seed;
                 world.servers = Some(plan.hosts);
-                Ok((world, Checker::new(self, plan)))
+                world.times = self.slowness.times(plan);
+                let checker = Checker::new(self, plan, &world.first_config(plan.seed).times);
+                Ok((world, checker))
             }
         }
     }
@@ -487,10 +573,13 @@ impl<P: Protocol> Clone for Simulation<P> {
             describe_state: self.describe_state.clone(),
             budget: self.budget,
             servers: self.servers,
-            recovers_when_idle: self.recovers_when_idle,
+            demands: self.demands,
             faults: self.faults,
+            slowness: self.slowness,
+            accepted: self.accepted.clone(),
             model: self.model.clone(),
             seed: self.seed,
+            times: self.times.clone(),
             reads_plans: self.reads_plans,
             always: self.always.clone(),
             eventually: self.eventually.clone(),

@@ -1,14 +1,10 @@
 //! Runs a [`Simulation`] in a `#[test]`.
 
 use crate::Simulation;
-use crate::advice::{
-    announce_shrinking, print_error, report_waivers, skipped_purpose, warn, warn_of_refusals,
-    warn_of_stalls, warn_of_undecided,
-};
+use crate::advice::{announce_shrinking, print_error, report_waivers, skipped_purpose, warn};
 use chatroom_core::Protocol;
 use chatroom_sim::failure::Failure;
 use chatroom_sim::generate::Profile;
-use chatroom_sim::linearizability::UNDECIDED;
 use chatroom_sim::observer::Violation;
 use chatroom_sim::plan::Plan;
 use chatroom_sim::shrink::Budget;
@@ -29,27 +25,31 @@ impl<P: Protocol + 'static> Simulation<P> {
     /// mistakes in the protocol.
     ///
     /// # Panics
-    /// If there are no seeds, if none of them reaches [a required situation](Self::must_reach), or
-    /// if a run violates a property. The panic message is then the report of the first violation,
+    /// If a run violates a property. The panic message is then the report of the first violation,
     /// and the shrunk plan is saved in the `sim-failures` directory, with a diagram of its run.
+    ///
+    /// Also if there are no seeds, if most runs [leave a property unchecked](Self::accept_unchecked),
+    /// or if none reaches [a required situation](Self::must_reach).
     #[track_caller]
     pub fn assert_passes(&self, profile: Profile, seeds: Range<u64>) {
         assert!(!seeds.is_empty(), "the range {seeds:?} has no seed");
         self.warn_of_mistakes();
-        let report = self.sweep(profile, seeds);
+        let report = self.sweep(profile, seeds.clone());
         if let Some((seed, violation)) = report.first {
             announce_shrinking(seed, &violation);
             let failure = Failure::within(self, (seed, profile), violation, self.budget, "");
             panic!("{}", save(self, failure, FAILURES));
         }
-        warn_of_refusals(report.sometimes.activity.refusing);
-        for case in report.sometimes.missing() {
+        let further = (seeds.end..u64::MAX).map(|seed| sweep_seed(self, seed, profile).sometimes);
+        if let Some(shortfall) = report.waivers.shortfall(report.seeds, further) {
+            panic!("{shortfall}");
+        }
+        for case in report.sometimes.required() {
             assert!(
-                report.sometimes.required().all(|name| name != case),
+                report.sometimes.get(case) > 0,
                 "none of {} seeds of {profile} reached this situation: {case}",
                 report.seeds
             );
-            warn(format_args!("this case never occurred: {case}"));
         }
     }
 
@@ -105,8 +105,6 @@ impl<P: Protocol + 'static> Simulation<P> {
         let report = sweep.run(|seed| sweep_seed(self, seed, profile), &mut |_| {});
         if report.first.is_none() {
             print_error(&report.waivers.describe(report.seeds));
-            warn_of_undecided(report.sometimes.get(UNDECIDED));
-            warn_of_stalls(report.sometimes.activity.stalled);
         }
         report
     }

@@ -1,3 +1,4 @@
+mod earned;
 mod faults;
 mod picture;
 mod recovery;

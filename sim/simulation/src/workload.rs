@@ -2,6 +2,7 @@
 
 use crate::conflicts::{Classify, Conflicts};
 use crate::simulation::{Request, Simulation};
+use crate::slowness::Slowness;
 use chatroom_core::{MASTERS, Protocol};
 use chatroom_machine::{Duration, ListenerId};
 use chatroom_sim::generate::{
@@ -12,12 +13,14 @@ use chatroom_sim::plan::{Change, Plan};
 use chatroom_sim::random::Choice;
 use std::cell::{Cell, OnceCell};
 
-/// The client that connects after the faults have ended. Client 0 sends requests until then.
+/// The client that connects after the faults have ended. Client 0 is connected throughout.
 const FINAL_CLIENT: u8 = 1;
 /// The first of the clients that leave without waiting for their replies.
 const IMPATIENT_CLIENTS: u8 = 2;
 /// How many requests the final client sends to each server.
 const FINAL_REQUESTS: u64 = 4;
+/// How many client 0 sends at the same time, on a connection that may have lived through faults.
+const OLD_CLIENTS_REQUESTS: u64 = 2;
 /// More than a client needs to connect, or to send a request.
 const CLIENT_DELAY: Duration = Duration::from_millis(100);
 
@@ -25,6 +28,7 @@ struct Workload<'a> {
     request: Request,
     next_id: Cell<u64>,
     faults: FaultModel,
+    slowness: Slowness,
     model: Option<&'a dyn Classify>,
     /// Draws the key of a small run.
     key: Choice,
@@ -42,23 +46,28 @@ pub(crate) fn draft<P: Protocol + 'static>(
     seed: u64,
     profile: Profile,
 ) -> Draft<'_> {
-    let setup = |_: &mut Plan, _, choice: Choice| Workload {
-        request: simulation.request.clone(),
-        next_id: Cell::new(1),
-        faults: simulation.faults,
-        model: simulation.model.as_deref(),
-        key: choice.on("key"),
-        conflicts: OnceCell::new(),
+    let setup = |plan: &mut Plan, _, choice: Choice| {
+        simulation.slowness.draw(plan, profile, choice.on("slow"));
+        Workload {
+            request: simulation.request.clone(),
+            next_id: Cell::new(1),
+            faults: simulation.faults,
+            slowness: simulation.slowness,
+            model: simulation.model.as_deref(),
+            key: choice.on("key"),
+            conflicts: OnceCell::new(),
+        }
     };
     let mut draft = match simulation.servers {
         Some(count) => generate_for(count, seed, profile, setup),
         None => generate(seed, profile, setup),
     };
     let plan = &mut draft.plan;
+    let patience = simulation.faults.recovery_time + simulation.slowness.allowance(plan);
     // Last until the liveness deadline.
     for event in &plan.events {
         if matches!(event.change, Change::Start(_) | Change::Say(..)) {
-            let deadline = event.at + CLIENT_DELAY + simulation.faults.recovery_time;
+            let deadline = event.at + CLIENT_DELAY + patience;
             plan.phases.end = plan.phases.end.max(deadline);
         }
     }
@@ -118,9 +127,12 @@ impl Commands for Workload<'_> {
     /// refuse them.
     fn add_final_requests(&self, builder: &mut PlanBuilder<'_, Self>, host: Host) {
         let choice = builder.choice.on("final").at(host.0.into());
-        let at = builder.heal + 200 * MS + self.faults.recovery_time.as_micros();
-        let requests = self.burst(FINAL_CLIENT, choice, FINAL_REQUESTS);
+        let patience = self.faults.recovery_time + self.slowness.allowance(&builder.plan);
+        let at = builder.heal + 200 * MS + patience.as_micros();
         builder.open(host, FINAL_CLIENT, at);
-        builder.say(host, FINAL_CLIENT, at + CLIENT_DELAY.as_micros(), requests);
+        for (number, count) in [(FINAL_CLIENT, FINAL_REQUESTS), (0, OLD_CLIENTS_REQUESTS)] {
+            let requests = self.burst(number, choice.at(number.into()), count);
+            builder.say(host, number, at + CLIENT_DELAY.as_micros(), requests);
+        }
     }
 }

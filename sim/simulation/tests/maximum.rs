@@ -52,12 +52,10 @@ impl Protocol for Maximum {
 
 /// Clients send random numbers, and in the end all servers must have the same one.
 pub fn simulation() -> Simulation<Maximum> {
-    Simulation::<Maximum>::new(|_, choice| choice.below(1000))
-        .recovers_when_idle(true)
-        .eventually("agreement", |cluster| {
-            let maxima: Vec<_> = cluster.servers().map(|(_, server)| server.0).collect();
-            assert!(maxima.iter().all(|max| *max == maxima[0]), "{maxima:?}");
-        })
+    Simulation::<Maximum>::new(|_, choice| choice.below(1000)).eventually("agreement", |cluster| {
+        let maxima: Vec<_> = cluster.servers().map(|(_, server)| server.0).collect();
+        assert!(maxima.iter().all(|max| *max == maxima[0]), "{maxima:?}");
+    })
 }
 
 #[test]

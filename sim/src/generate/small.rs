@@ -79,10 +79,8 @@ pub(super) fn search<S: Subject>(
     (trial, material): (&Trial, &Material),
     finish: impl Fn(&[ScheduledChange]) -> Plan,
 ) -> Vec<ScheduledChange> {
-    // Otherwise each attempt takes two runs.
-    let cost = if subject.checks_trial_runs() { 1 } else { 2 };
     let mut kept: Option<Attempt> = None;
-    for number in 0..material.count.div_ceil(cost) {
+    for number in 0..material.count {
         let choice = trial.choice.on("small runs").at(number);
         let Some(attempt) = attempt(subject, plan, (trial, material), choice) else {
             break;

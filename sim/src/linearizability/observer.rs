@@ -81,8 +81,8 @@ impl<S: Model> Linearizability<S> {
             pending: BTreeMap::new(),
             keys: BTreeMap::new(),
             early_steps: 0,
+            requested: 0,
             completed: 0,
-            refused: 0,
             undecided: 0,
             ended: Instant::ZERO,
         }))
@@ -109,17 +109,20 @@ impl<S: Model> Linearizability<S> {
         self
     }
 
-    /// Returns the run's coverage counters. `operation completed` must be above zero after a large
-    /// sweep, and [`UNDECIDED`] counts the keys whose history is undecided.
+    /// Returns the run's coverage counters, and a waiver if a history was undecided or had no output
+    /// to check. [`UNDECIDED`] counts the keys whose history is undecided.
     #[must_use]
     pub fn sometimes(&self) -> Sometimes {
         let checker = self.0.inner();
         let mut cases = Sometimes::new();
-        cases.expect(COMPLETED);
         cases.add(COMPLETED, checker.completed);
         cases.add(UNDECIDED, checker.undecided);
         if checker.undecided > 0 {
             cases.waive(PROPERTY, Cause::UNDECIDED, checker.ended);
+        } else if checker.requested == 0 {
+            cases.waive(PROPERTY, Cause::NO_OPERATION, checker.ended);
+        } else if checker.completed == 0 {
+            cases.waive(PROPERTY, Cause::NO_OUTPUT, checker.ended);
         }
         cases
     }
@@ -133,12 +136,12 @@ impl<S: Model> Linearizability<S> {
         classifier(&checker.initial, sample, parse)
     }
 
-    /// Returns how many operations have completed so far, and how many were refused.
+    /// Returns how many operations clients have requested so far, and how many have completed.
     #[doc(hidden)]
     #[must_use]
     pub const fn outcomes(&self) -> (u64, u64) {
         let checker = self.0.inner();
-        (checker.completed, checker.refused)
+        (checker.requested, checker.completed)
     }
 }
 
@@ -263,8 +266,8 @@ struct Checker<S: Model> {
     keys: BTreeMap<String, Key<S>>,
     /// The steps that checks before the end of the run have taken.
     early_steps: u64,
+    requested: u64,
     completed: u64,
-    refused: u64,
     undecided: u64,
     ended: Instant,
 }
@@ -283,6 +286,7 @@ impl<S: Model> Checker<S> {
             Request::Other if line == "status" => return Ok(()),
             Request::Other => None,
             Request::Operation(name, operation) => {
+                self.requested += 1;
                 let key = self.keys.entry(name.clone()).or_insert_with(|| Key {
                     history: History::new(self.initial.clone()),
                     exchanges: Vec::new(),
@@ -347,10 +351,7 @@ impl<S: Model> Checker<S> {
                 key.is_suspect |= key.likely.apply(key.history.operation(request)) != output;
                 key.history.reply(step, request, output);
             }
-            Reply::Refused => {
-                self.refused += 1;
-                key.history.refuse(step, request);
-            }
+            Reply::Refused => key.history.refuse(step, request),
             Reply::Unknown | Reply::Unsolicited => {}
             Reply::Unreadable => {
                 let text = format!("{exchange}, which the checker cannot read as a reply");

@@ -149,7 +149,6 @@ fn ambiguous_ids_are_blamed_on_the_plan() {
 fn completed_operations_and_undecided_keys_are_counted() {
     let script = "0> set x 1; 1> get x; 0< ok; 1< 0; 0> get y; 0< 0; 0> get y; 0< busy";
     for (mut checker, undecided) in [(in_order(), 0), (in_order().with_budget(0), 1)] {
-        assert_eq!(checker.sometimes().missing(), ["operation completed"]);
         assert_eq!(play(&mut checker, script), None);
         assert_eq!(checker.sometimes().get("operation completed"), 3);
         assert_eq!(checker.sometimes().get(UNDECIDED), undecided);

@@ -101,7 +101,15 @@ const WAIVERS: &[(&str, Reached)] = &[
         "another program wrote the server's files",
         Sweep(AGENTS, 731_000_161),
     ),
+    (
+        "dials timed out, since a round trip took longer than their timeout",
+        Run(simulation, "latency 220000"),
+    ),
     ("members were changing over slow links or disks", Plan),
+    (
+        "no operation got a reply that the model could check",
+        Run(refusing, READS),
+    ),
     (
         "one attempt of a call got `full`, and another took effect",
         Plan,
@@ -122,6 +130,7 @@ const WAIVERS: &[(&str, Reached)] = &[
         "the merge of two grids may need a server that was down",
         Plan,
     ),
+    ("the model recognised no request", Run(simulation, "")),
     (
         "the note invariant-interval is 0",
         Run(chain, "note invariant-interval 0"),
@@ -134,6 +143,13 @@ const WAIVERS: &[(&str, Reached)] = &[
     (
         "the search for a linearization exceeded its budget",
         Run(simulation, READS),
+    ),
+    (
+        "the servers refused everything while one was down, or after a lost disk",
+        Run(
+            refusing,
+            "at 9 kill 2 fin\nat 9 open 0/0 1\nat 9 open 1/0 1\nat 9000000 say 0/0 \"get a\\n\"\nat 9000000 say 1/0 \"get a\\n\"",
+        ),
     ),
     (
         "the simulation has no property of that name",
@@ -150,8 +166,17 @@ fn chain() -> Box<dyn AnySubject> {
         .unwrap()
 }
 
-/// Returns a simulation of the store whose search for a linearization gives up at once.
 fn simulation() -> Box<dyn AnySubject> {
+    store(Reply::Output(false))
+}
+
+fn refusing() -> Box<dyn AnySubject> {
+    store(Reply::Refused)
+}
+
+/// Returns a simulation of the store that takes every line for this `reply`, and whose search for a
+/// linearization gives up at once.
+fn store(reply: Reply<bool>) -> Box<dyn AnySubject> {
     #[derive(Clone, PartialEq, Eq, Hash)]
     struct Flag(bool);
 
@@ -168,8 +193,9 @@ fn simulation() -> Box<dyn AnySubject> {
     }
 
     let request = |line: &str| Request::Operation(String::new(), line == "get a");
-    let checker = Linearizability::new(Flag(false), request, |_| Reply::Output(false));
+    let checker = Linearizability::new(Flag(false), request, move |_| reply.clone());
     let simulation = Simulation::<Paxos<KeyValue>>::new(|_, _| "get tea");
+    let simulation = simulation.eventually("progress", |_| {});
     Box::new(simulation.linearizable(checker.with_budget(0)))
 }
 

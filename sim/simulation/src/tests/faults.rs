@@ -3,9 +3,8 @@
 use super::unique_tickets;
 use crate::*;
 use chatroom_sim::failure::Failure;
-use chatroom_sim::linearizability::{Linearizability, Model, Reply, Request};
 use chatroom_sim::plan::{Change, DiskFault, Plan};
-use chatroom_sim::subject::{AnySubject, Subject, sweep_seed};
+use chatroom_sim::subject::{AnySubject, Subject};
 use chatroom_sim::trace::Record;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -247,40 +246,6 @@ fn a_report_shows_a_lost_message() {
     let failure = Failure::of_plan(&simulation, &plan, Default::default(), "");
     let report = failure.unwrap().unwrap().to_string();
     assert!(report.contains("to server1, lost: probe 0 2"), "{report}");
-}
-
-#[test]
-fn servers_that_refuse_for_good_are_counted_and_can_violate_a_property() {
-    #[derive(Clone, PartialEq, Eq, Hash)]
-    struct Anything;
-
-    impl Model for Anything {
-        type Operation = ();
-        type Output = ();
-
-        fn apply(&mut self, (): &()) {}
-    }
-
-    let request = |line: &str| Request::Operation(line.into(), ());
-    let reply = |line: &str| match line {
-        "no" => Reply::Refused,
-        _ => Reply::Output(()),
-    };
-    let simulation = probes().linearizable(Linearizability::new(Anything, request, reply));
-    let strict = simulation.clone().eventually("progress", |cluster| {
-        let replies = cluster.replies_after_recovery();
-        assert!(replies.is_empty() || replies.iter().any(|reply| reply != "no"));
-    });
-    let mut refusing = 0;
-    for seed in 0..10 {
-        let verdict = sweep_seed(&simulation, seed, Profile::Swarm);
-        let has_failed = sweep_seed(&strict, seed, Profile::Swarm)
-            .violation
-            .is_some();
-        assert_eq!(verdict.sometimes.activity.refusing, u64::from(has_failed));
-        refusing += verdict.sometimes.activity.refusing;
-    }
-    assert!((1..10).contains(&refusing), "{refusing}");
 }
 
 #[test]

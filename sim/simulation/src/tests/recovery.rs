@@ -75,21 +75,13 @@ fn plan(lines: &str) -> Plan {
 }
 
 #[test]
-fn a_stall_that_requests_repair_is_a_warning_or_a_violation_or_nothing() {
-    let strict = |resend| counters(resend).recovers_when_idle(true);
-    let (seed, violation) = strict(false)
-        .first_violation(Profile::Swarm, 0..50)
-        .unwrap();
+fn a_stall_is_a_violation_unless_requests_may_repair_it() {
+    let failure = counters(false).first_violation(Profile::Swarm, 0..50);
+    let (seed, violation) = failure.unwrap();
     assert_eq!(violation.property, "agreement");
-    let stalled = |simulation: Simulation<Counter>| {
-        let verdict = sweep_seed(&simulation, seed, Profile::Swarm);
-        assert_eq!(verdict.violation, None);
-        verdict.sometimes.activity.stalled
-    };
-    assert_eq!(stalled(counters(false)), 1);
-    assert_eq!(stalled(counters(false).recovers_when_idle(false)), 0);
-    assert_eq!(stalled(counters(true)), 0);
-    strict(true).assert_passes(Profile::Swarm, 0..10);
+    let lenient = counters(false).recovers_when_idle(false);
+    assert_eq!(sweep_seed(&lenient, seed, Profile::Swarm).violation, None);
+    counters(true).assert_passes(Profile::Swarm, 0..10);
 }
 
 #[test]
@@ -110,7 +102,12 @@ fn sweeps_check_progress_with_as_few_servers_as_the_protocol_needs() {
 #[test]
 fn a_property_that_returns_early_does_not_count_as_checked() {
     let simulation = Simulation::<Counter>::new(|id, _| id)
-        .always("safe", |cluster| cluster.waive("it rained"))
+        .always("never", |cluster| cluster.waive("it hailed"))
+        .always("safe", |cluster| {
+            if cluster.servers().count() < 3 {
+                cluster.waive("it rained");
+            }
+        })
         .eventually("live", |cluster| cluster.waive("it snowed"))
         .eventually("other", |_| {});
     let run = simulation.verdict(&plan("")).unwrap().sometimes;
@@ -120,6 +117,7 @@ fn a_property_that_returns_early_does_not_count_as_checked() {
         .collect();
     let expected = [
         ("live", "it snowed".into(), false),
+        ("never", "it hailed".into(), false),
         ("safe", "it rained".into(), true),
     ];
     assert_eq!(waivers, expected);
@@ -157,6 +155,7 @@ fn nearly_every_generated_run_is_judged() {
 #[test]
 fn a_plan_without_a_heal_has_requests_after_the_recovery() {
     let simulation = Simulation::<Counter>::new(|id, _| id)
+        .recovers_when_idle(false)
         .always("answered", |cluster| assert_eq!(cluster.unanswered(), 0))
         .eventually("served", |cluster| {
             assert_eq!(cluster.replies_after_recovery(), ["ok"])

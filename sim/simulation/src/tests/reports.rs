@@ -211,7 +211,7 @@ fn a_storm_is_counted_and_only_partly_recorded() {
     plan.notes.insert("flood-limit".into(), "100000000".into());
     let parts = ["decided jam", " like it since ", " unrecorded events"];
     let simulation = failing_at_the_end().recovery_time(Duration::from_millis(1_500));
-    let report = assert_plan_reports(&simulation, &plan, &parts);
+    let report = assert_plan_reports(&simulation.recovers_when_idle(false), &plan, &parts);
     let replies = report.lines().filter(|line| line.ends_with(" ok"));
     assert_eq!(replies.count(), 3, "{report}");
     let repeated: Vec<_> = report
