@@ -29,18 +29,33 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
+/// The option `--profile`.
+#[derive(Debug, Args)]
+pub(crate) struct ProfileOption {
+    /// The faults to inject: calm (no random crashes or network faults), crash (servers crash and
+    /// restart), members (servers also leave and rejoin), bytes (corrupt data on links), chaos (all
+    /// faults except leaving, rejoining and corrupt data on links) or swarm (a random subset of
+    /// chaos for each seed). The default is swarm, or crash for a protocol that tolerates only
+    /// crashes.
+    #[arg(long)]
+    profile: Option<Profile>,
+}
+
+impl ProfileOption {
+    /// Returns the profile that the user named, or else the default of `subject`.
+    pub(crate) fn of(&self, subject: &dyn AnySubject) -> Profile {
+        self.profile.unwrap_or_else(|| subject.default_profile())
+    }
+}
+
 /// Simulate one run, with the requests and faults that a seed generates.
 #[derive(Debug, Args)]
 pub struct Run {
     /// The random seed. The same seed and options always give the same run.
     #[arg(long)]
     seed: u64,
-    /// The faults to inject: calm (no random crashes or network faults), crash (servers crash and
-    /// restart), members (servers also leave and rejoin), bytes (corrupt data on links), chaos (all
-    /// faults except leaving, rejoining and corrupt data on links) or swarm (a random subset of
-    /// chaos for each seed).
-    #[arg(long, default_value_t = Profile::Swarm)]
-    profile: Profile,
+    #[command(flatten)]
+    profile: ProfileOption,
     /// Save the run's plan (its schedule of requests and faults) in FILE, to be edited, replayed or
     /// traced.
     #[arg(long, value_name = "FILE")]
@@ -86,12 +101,8 @@ pub struct CheckDeterminism {
     /// The seeds: the first N, or from A up to but not including B.
     #[arg(long, value_parser = range, value_name = "N|A..B", default_value = "0..100")]
     seeds: Range<u64>,
-    /// The faults to inject: calm (no random crashes or network faults), crash (servers crash and
-    /// restart), members (servers also leave and rejoin), bytes (corrupt data on links), chaos (all
-    /// faults except leaving, rejoining and corrupt data on links) or swarm (a random subset of
-    /// chaos for each seed).
-    #[arg(long, default_value_t = Profile::Swarm)]
-    profile: Profile,
+    #[command(flatten)]
+    profile: ProfileOption,
 }
 
 /// The arguments `A` of a command, together with the options `S` of the system under test.
@@ -184,13 +195,14 @@ impl Run {
         subject: &(dyn AnySubject + Sync),
         program: &str,
     ) -> Result<ExitCode, Failure> {
+        let profile = self.profile.of(subject);
         if let Some(path) = &self.output {
-            fs::write(path, subject.plan(self.seed, self.profile).to_string())
+            fs::write(path, subject.plan(self.seed, profile).to_string())
                 .map_err(|error| write_error(path, &error))?;
         }
-        let checked = run_seed(subject, self.seed, self.profile);
+        let checked = run_seed(subject, self.seed, profile);
         if let Some(violation) = checked.verdict.violation {
-            let seed = (self.seed, self.profile);
+            let seed = (self.seed, profile);
             let folder = &self.failures.failures;
             return report_violation(subject, program, seed, violation, folder);
         }
@@ -394,10 +406,11 @@ impl CheckDeterminism {
     /// # Errors
     /// If the result cannot be printed.
     pub fn run(&self, subject: &dyn AnySubject) -> Result<ExitCode, Failure> {
+        let profile = self.profile.of(subject);
         let mut events = 0;
         let mut all = 0_u64;
         for seed in self.seeds.clone() {
-            let [one, other] = [(), ()].map(|()| run_seed(subject, seed, self.profile));
+            let [one, other] = [(), ()].map(|()| run_seed(subject, seed, profile));
             if one.hash != other.hash {
                 print_line(format_args!(
                     "seed {seed} is not deterministic: hash {:016x}, then {:016x}",

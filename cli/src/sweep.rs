@@ -6,10 +6,10 @@ mod waivers;
 
 use crate::activity::ActivityReport;
 use crate::failures::{Failures, report_violation};
+use crate::sim::ProfileOption;
 use chatroom_host::failure::Failure;
 use chatroom_host::input::{self, duration};
 use chatroom_host::output::{print_error, print_line};
-use chatroom_sim::generate::Profile;
 use chatroom_sim::sometimes::Sometimes;
 use chatroom_sim::subject::{AnySubject, sweep_seed};
 use chatroom_sim::sweep::{SEEDS_FOR_ALL_CASES, Sweep, SweepReport};
@@ -46,12 +46,8 @@ pub struct SweepSeeds {
     /// Stop starting new seeds after this much wall-clock time, such as 60s or 2h.
     #[arg(long, value_parser = duration)]
     time: Option<Duration>,
-    /// The faults to inject: calm (no random crashes or network faults), crash (servers crash and
-    /// restart), members (servers also leave and rejoin), bytes (corrupt data on links), chaos (all
-    /// faults except leaving, rejoining and corrupt data on links) or swarm (a random subset of
-    /// chaos for each seed).
-    #[arg(long, default_value_t = Profile::Swarm)]
-    profile: Profile,
+    #[command(flatten)]
+    profile: ProfileOption,
     /// Continue after a violation. Failures are grouped by their property and the place of the
     /// assertion, and the first of each group is shrunk and reported.
     #[arg(long)]
@@ -281,7 +277,7 @@ impl SweepSeeds {
             run: format!(
                 "{program} run{} --profile {}",
                 subject.options(),
-                self.profile
+                self.profile.of(subject)
             ),
             sweep: self.seeds.clone(),
             shard: seeds,
@@ -306,11 +302,11 @@ impl SweepSeeds {
             )?;
             return Ok(ExitCode::SUCCESS);
         }
-        report.print_summary(format_args!(" of {}", self.profile), "")?;
+        report.print_summary(format_args!(" of {}", self.profile.of(subject)), "")?;
         if failures.is_empty() {
             // A limit on the time also holds for these.
             let further = (report.shard.end..u64::MAX).take_while(|_| self.time.is_none());
-            let run = |seed| sweep_seed(subject, seed, self.profile).sometimes;
+            let run = |seed| sweep_seed(subject, seed, self.profile.of(subject)).sometimes;
             return report.print_verdict(further.map(run));
         }
         groups::print(&report.groups)?;
@@ -319,7 +315,13 @@ impl SweepSeeds {
                 print_line("")?;
             }
             let folder = &self.failures.failures;
-            report_violation(subject, program, (seed, self.profile), violation, folder)?;
+            report_violation(
+                subject,
+                program,
+                (seed, self.profile.of(subject)),
+                violation,
+                folder,
+            )?;
         }
         if self.coverage {
             print_line("coverage:")?;
@@ -346,7 +348,7 @@ impl SweepSeeds {
             time: self.time,
         };
         let run = |seed| {
-            let mut verdict = sweep_seed(subject, seed, self.profile);
+            let mut verdict = sweep_seed(subject, seed, self.profile.of(subject));
             if let Some(violation) = verdict.violation.take_if(|_| self.keep_going) {
                 groups.add(seed, violation);
             }

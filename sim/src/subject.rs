@@ -47,6 +47,11 @@ pub trait Subject {
         false
     }
 
+    /// Returns the profile for a user who names none. It has only faults that the protocol tolerates.
+    fn default_profile(&self) -> Profile {
+        Profile::Swarm
+    }
+
     /// Returns the command-line options that select this subject, each preceded by a space.
     fn options(&self) -> String {
         String::new()
@@ -138,6 +143,11 @@ pub trait AnySubject {
         false
     }
 
+    /// See [`Subject::default_profile`].
+    fn default_profile(&self) -> Profile {
+        Profile::Swarm
+    }
+
     /// See [`Subject::options`].
     fn options(&self) -> String;
 
@@ -179,6 +189,10 @@ impl<S: Subject> AnySubject for S {
 
     fn offers_quiet_start(&self) -> bool {
         Subject::offers_quiet_start(self)
+    }
+
+    fn default_profile(&self) -> Profile {
+        Subject::default_profile(self)
     }
 
     fn options(&self) -> String {

@@ -61,7 +61,7 @@ EXAMPLE
 
     Test three-phase commit under crashes, and Paxos Commit and the replicated log under all faults:
 
-        chatroom sim sweep --protocol commit --profile crash
+        chatroom sim sweep --protocol commit
         chatroom sim sweep --protocol commit --commit paxos --profile chaos
         chatroom sim sweep --protocol paxos --profile chaos
         chatroom sim sweep --order total --profile chaos

@@ -86,6 +86,10 @@ impl<S: Subject, const INJECTED_BUG: u8> Subject for Driven<S, INJECTED_BUG> {
         self.0.checks_trial_runs()
     }
 
+    fn default_profile(&self) -> Profile {
+        self.0.default_profile()
+    }
+
     fn options(&self) -> String {
         format!("{} --driver real", self.0.options())
     }

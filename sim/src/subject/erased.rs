@@ -42,6 +42,10 @@ impl<S: Subject + 'static> Subject for Erased<S> {
         self.0.checks_trial_runs()
     }
 
+    fn default_profile(&self) -> Profile {
+        self.0.default_profile()
+    }
+
     fn options(&self) -> String {
         self.0.options()
     }

@@ -50,6 +50,10 @@ impl Subject for ChainServers {
         true
     }
 
+    fn default_profile(&self) -> Profile {
+        Profile::Crash
+    }
+
     fn options(&self) -> String {
         let broken = self.0.map(|bug| format!(" --broken {bug}"));
         format!(" --protocol chain{}", broken.unwrap_or_default())

@@ -157,6 +157,15 @@ impl<P: Replica<Options = Options<Broken>>> Subject for Playlists<P> {
         true
     }
 
+    /// Three-phase commit mistakes a server that it cannot reach for a dead one.
+    fn default_profile(&self) -> Profile {
+        if P::BY_MAJORITY {
+            Profile::Swarm
+        } else {
+            Profile::Crash
+        }
+    }
+
     fn options(&self) -> String {
         let algorithm = self.algorithm().map(|name| format!(" --commit {name}"));
         let mode = algorithm.unwrap_or_default();

@@ -25,7 +25,7 @@ fn violated(finding: &Finding, has_bug: bool) -> Option<&'static str> {
     let setup = Setup::new(&finding.options);
     let [buggy, correct] = with_and_without(&setup.servers, finding.bug);
     let subject = if has_bug { buggy } else { correct };
-    let violation = sweep_seed(&*subject, finding.seed?, setup.profile).violation?;
+    let violation = sweep_seed(&*subject, finding.seed?, setup.profile(&*subject)).violation?;
     Some(violation.property)
 }
 
@@ -67,7 +67,8 @@ fn every_sweep_reports_a_listed_property() {
         for options in BTreeSet::from([&[][..], &finding.options]) {
             let setup = Setup::new(options);
             let [buggy, _] = with_and_without(&setup.servers, finding.bug);
-            let first = (0..40).find_map(|seed| sweep_seed(&*buggy, seed, setup.profile).violation);
+            let first = (0..40)
+                .find_map(|seed| sweep_seed(&*buggy, seed, setup.profile(&*buggy)).violation);
             if let Some(violation) = first
                 && !finding.properties.contains(&violation.property)
             {
@@ -86,7 +87,7 @@ fn a_bug_of_paxos_changes_nothing_else_in_the_store() {
     let setup = Setup::new(&["--protocol", "kv"]);
     let [buggy, _] = with_and_without(&setup.servers, "copy-unnoticed");
     // Ids must stay unique after all disks are lost.
-    let verdicts = (0..100).map(|seed| sweep_seed(&*buggy, seed, setup.profile));
+    let verdicts = (0..100).map(|seed| sweep_seed(&*buggy, seed, setup.profile(&*buggy)));
     let mut verdicts = verdicts.inspect(|verdict| assert_eq!(verdict.violation, None));
     assert!(
         verdicts.any(|verdict| verdict.sometimes.get("refused an id of an earlier history") > 0)

@@ -20,13 +20,17 @@ use clap::Parser;
 struct Setup {
     #[command(flatten)]
     servers: ServerOptions,
-    #[arg(long, default_value_t = Profile::Swarm)]
-    profile: Profile,
+    #[arg(long)]
+    profile: Option<Profile>,
 }
 
 impl Setup {
     fn new(options: &[&str]) -> Self {
         Self::try_parse_from(options).unwrap()
+    }
+
+    fn profile(&self, subject: &dyn AnySubject) -> Profile {
+        self.profile.unwrap_or_else(|| subject.default_profile())
     }
 }
 

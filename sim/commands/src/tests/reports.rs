@@ -62,8 +62,9 @@ fn disk_faults_count_if_the_protocol_stores_records() {
 fn entities_report_calls_instead_of_frames() {
     let setup = Setup::new(&["--protocol=entities", "--broken=forgets-retries"]);
     let subject = setup.servers.subject().unwrap();
-    let failure = (0..100)
-        .find_map(|seed| Failure::of_seed(&*subject, seed, setup.profile, NO_SHRINKING, ""));
+    let failure = (0..100).find_map(|seed| {
+        Failure::of_seed(&*subject, seed, setup.profile(&*subject), NO_SHRINKING, "")
+    });
     let timeline = failure.unwrap().lines.join("\n");
     assert!(
         timeline.contains("worker") && !timeline.contains("sends: "),

@@ -94,3 +94,24 @@ fn the_sweep_has_every_protocol() {
         assert!(swept.contains(&protocol), "{protocol:?}");
     }
 }
+
+#[test]
+fn the_default_profile_is_one_that_the_protocol_tolerates() {
+    for (options, expected) in [
+        ("--protocol chain", Profile::Crash),
+        ("--broken founded-at-once", Profile::Crash),
+        ("--protocol commit", Profile::Crash),
+        ("--broken begin-early", Profile::Crash),
+        #[cfg(unix)]
+        ("--protocol chain --driver real", Profile::Crash),
+        #[cfg(unix)]
+        ("--protocol commit --driver real", Profile::Crash),
+        ("--commit 2pc", Profile::Swarm),
+        ("--broken outcome-hidden", Profile::Swarm),
+        ("--protocol kv", Profile::Swarm),
+    ] {
+        let setup = Setup::new(&options.split(' ').collect::<Vec<_>>());
+        let subject = setup.servers.subject().unwrap();
+        assert_eq!(subject.default_profile(), expected, "{options}");
+    }
+}

@@ -57,7 +57,7 @@ const WAIVERS: &[(&str, Reached)] = &[
     ),
     (
         "a fault other than a crash occurred",
-        Sweep("--protocol chain", 0),
+        Sweep("--protocol chain --profile swarm", 0),
     ),
     (
         "a half-full shard evicted a dead letter for a newer one",
@@ -280,7 +280,7 @@ fn every_waiver_is_reached() {
             let setup = Setup::new(&options.split(' ').collect::<Vec<_>>());
             let subject = setup.servers.subject().unwrap();
             (*first..first + SEEDS)
-                .any(|seed| has_cause(sweep_seed(&*subject, seed, setup.profile), cause))
+                .any(|seed| has_cause(sweep_seed(&*subject, seed, setup.profile(&*subject)), cause))
         }
     };
     let missed = WAIVERS
