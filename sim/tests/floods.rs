@@ -56,11 +56,11 @@ fn heavy_work_is_a_flood_only_if_answers_multiply() {
 }
 
 #[test]
-fn a_flood_names_its_senders_and_its_commonest_line() {
+fn a_flood_names_its_senders_and_its_commonest_message() {
     let outcome = run(&answering(2), &plan_with_limit("10000"), ());
     let text = outcome.violation.expect("a flood").text;
     // A toy's stream counts up, so a line begins with the byte after the newline.
-    for part in ["server 0 sent", "server 2 sent", r#"like "\x0b\x0c\r"#] {
+    for part in ["server 0 sent", "server 2 sent", " bytes: 0b 0c 0d"] {
         assert!(text.contains(part), "{text}");
     }
 }

@@ -14,6 +14,8 @@
 use super::Run;
 use super::host::Slot;
 use crate::plan::{Change, FLOOD_LIMIT_NOTE, Plan};
+use crate::trace::gist;
+use crate::wire::{Describe, Stream};
 use chatroom_machine::{Instant, Machine};
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -30,8 +32,6 @@ const LEAK: u64 = 5_000;
 const AMPLIFICATION: u64 = 10;
 /// The size of the answers beyond which messages multiply, in percent of what was read.
 const MAX_ANSWERS: u64 = 125;
-/// How many bytes of a line are shown.
-const SHOWN: usize = 48;
 
 /// The leaky bucket of a run.
 pub(super) struct FloodDetector {
@@ -58,15 +58,16 @@ struct Tally {
     /// The bytes that each stream had sent or queued at the last look.
     written: BTreeMap<(u64, usize), u64>,
     hosts: BTreeMap<usize, Activity>,
-    /// The start of the current line, by link and sending side, from the first newline on.
-    unfinished: BTreeMap<(u64, usize), Vec<u8>>,
-    /// An example and the number of the lines that start alike, apart from digits.
-    lines: BTreeMap<Vec<u8>, (Vec<u8>, u64)>,
+    /// By link and sending side.
+    streams: BTreeMap<(u64, usize), Stream>,
+    /// The number of messages with each [`gist`], and the latest of them. The first may be a
+    /// fragment, since the tally begins anywhere in a stream.
+    messages: BTreeMap<String, (u64, String)>,
 }
 
 #[derive(Default)]
 struct Activity {
-    lines: u64,
+    messages: u64,
     bytes: u64,
     timeouts: u64,
 }
@@ -96,14 +97,16 @@ impl FloodDetector {
     }
 
     /// Counts what a host sends on a stream, which is a link's number and the sending side.
-    pub(super) fn sent(&mut self, host: usize, stream: (u64, usize), bytes: &[u8]) {
-        let lines = count_lines(bytes);
-        self.level += lines * UNIT + bytes.len() as u64;
+    pub(super) fn sent(
+        &mut self,
+        host: usize,
+        stream: (u64, usize),
+        bytes: &[u8],
+        describe: Describe<'_>,
+    ) {
+        self.level += count_lines(bytes) * UNIT + bytes.len() as u64;
         if let Some(tally) = self.tally() {
-            let activity = tally.hosts.entry(host).or_default();
-            activity.lines += lines;
-            activity.bytes += bytes.len() as u64;
-            tally.add_lines(stream, bytes);
+            tally.add(host, stream, bytes, describe);
         }
     }
 
@@ -164,14 +167,12 @@ impl FloodDetector {
         for (host, activity) in &tally.hosts {
             let _ = write!(
                 text,
-                "\n    server {host} sent {} lines, {} bytes, and had {} timeouts",
-                activity.lines, activity.bytes, activity.timeouts
+                "\n    server {host} sent {} messages, {} bytes, and had {} timeouts",
+                activity.messages, activity.bytes, activity.timeouts
             );
         }
-        if let Some((example, count)) = tally.lines.values().max_by_key(|(_, count)| count) {
-            let cut = if example.len() == SHOWN { "…" } else { "" };
-            let example = example.escape_ascii();
-            let _ = write!(text, "\n    {count} lines were like \"{example}{cut}\"");
+        if let Some((count, example)) = tally.messages.values().max() {
+            let _ = write!(text, "\n    {count} messages were like this one: {example}");
         }
         format!(
             "{text}\n  Look for messages or timers that cause each other without end. If the work \
@@ -226,20 +227,18 @@ impl Run<'_> {
 }
 
 impl Tally {
-    fn add_lines(&mut self, stream: (u64, usize), bytes: &[u8]) {
-        for (index, part) in bytes.split(|byte| *byte == b'\n').enumerate() {
-            if index > 0
-                && let Some(line) = self.unfinished.insert(stream, Vec::new())
-                && !line.is_empty()
-            {
-                let mut shape = line.clone();
-                shape.retain(|byte| !byte.is_ascii_digit());
-                self.lines.entry(shape).or_insert((line, 0)).1 += 1;
-            }
-            if let Some(line) = self.unfinished.get_mut(&stream) {
-                line.extend(part.iter().take(SHOWN - line.len()));
-            }
-        }
+    fn add(&mut self, host: usize, stream: (u64, usize), bytes: &[u8], describe: Describe<'_>) {
+        let activity = self.hosts.entry(host).or_default();
+        activity.bytes += bytes.len() as u64;
+        let stream = self.streams.entry(stream).or_default();
+        stream.push(bytes, |message| {
+            activity.messages += 1;
+            let text = message.described(describe).or_else(|| message.dumped());
+            let text = text.unwrap_or_else(|| message.as_text());
+            let (count, example) = self.messages.entry(gist(&text).collect()).or_default();
+            *count += 1;
+            *example = text;
+        });
     }
 }
 

@@ -66,7 +66,10 @@ impl Run<'_> {
                 }
             }
             if let Some(flood) = &mut self.flood {
-                flood.sent(host, (link_serial, side), bytes);
+                // The world describes only what servers send to each other.
+                let is_to_server = matches!(self.links[link].sides[1 - side].peer, Peer::Host(_));
+                let describe = |body: &[u8]| is_to_server.then(|| self.world.describe(body))?;
+                flood.sent(host, (link_serial, side), bytes, &describe);
             }
             let event = Event::Sent {
                 who,

@@ -289,3 +289,53 @@ fn a_tiny_budget_removes_requests_that_do_not_matter() {
     let shrunk = std::fs::read_to_string(path.unwrap()).unwrap();
     assert!(!shrunk.contains(" say "), "{shrunk}");
 }
+
+/// Passes each message on to all peers. The messages have a newline in them.
+struct Echoes;
+
+impl Protocol for Echoes {
+    const WORD: &'static str = "echo";
+    const BYTES: bool = true;
+    type Event = Said;
+    type Options = ();
+    type Command<'a> = &'a str;
+
+    fn new(_: &Config) -> Self {
+        Self
+    }
+
+    fn parse<'a>(_: &Limits, line: &'a str) -> Result<&'a str, String> {
+        Ok(line)
+    }
+
+    fn command(&mut self, cx: &mut Context<'_, Said>, _: Conn, name: &str) {
+        cx.broadcast(format!("{name}\nfor all").as_bytes());
+    }
+
+    fn message(
+        &mut self,
+        cx: &mut Context<'_, Said>,
+        _: u32,
+        _: Conn,
+        body: &[u8],
+    ) -> Result<Receipt, CloseReason> {
+        cx.broadcast(body);
+        Ok(Receipt::Kept)
+    }
+}
+
+#[test]
+fn a_flood_shows_a_whole_message_as_it_is_described() {
+    let mut plan = plan("");
+    plan.notes.insert("flood-limit".into(), "5000".into());
+    let echoes = || Simulation::<Echoes>::new(|id, _| id);
+    let described = echoes().describe(|body| Some(("length", body.len())));
+    for (simulation, example) in [
+        (echoes(), r" tea\nfor all"),
+        (described, r#"("length", 11)"#),
+    ] {
+        let text = simulation.verdict(&plan).unwrap().violation.unwrap().text;
+        let line = text.lines().find(|line| line.contains(" were like "));
+        assert!(line.is_some_and(|line| line.ends_with(example)), "{text}");
+    }
+}
