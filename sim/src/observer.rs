@@ -4,7 +4,7 @@ use crate::engine::panics;
 use crate::names::{Client, Host, Incarnation, Peer};
 use crate::plan::{Change, CrashMode};
 use chatroom_machine::Instant;
-use chatroom_machine::{Conn, Disconnect, ListenerId, Machine, RemoteId, VolumeId};
+use chatroom_machine::{Conn, Disconnect, ListenerId, Machine, RemoteId, Volume, VolumeId};
 use std::fmt;
 
 /// Observes all events of a run, in order, and may end the run.
@@ -445,21 +445,29 @@ impl DiskEvent<'_> {
             Self::Failed { .. } => "disk-failed",
         }
     }
-}
 
-impl fmt::Display for DiskEvent<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
+    /// Describes the event, with the name that its volume has among the machine's `volumes`.
+    #[must_use]
+    pub fn named(&self, volumes: &[Volume]) -> String {
+        let mut text = String::new();
+        let _ = self.write(&mut text, volumes);
+        text
+    }
+
+    fn write(&self, out: &mut dyn fmt::Write, volumes: &[Volume]) -> fmt::Result {
+        match *self {
             Self::Recovered {
                 volume,
                 number,
                 bytes,
             } => {
+                let volume = volume_name(volumes, volume);
                 let bytes = bytes.escape_ascii();
-                write!(f, "volume {volume} record {number} {bytes}")
+                write!(out, "volume {volume} record {number} {bytes}")
             }
             Self::RecoveryDone { volume, next } => {
-                write!(f, "volume {volume} up to record {next}")
+                let volume = volume_name(volumes, volume);
+                write!(out, "volume {volume} up to record {next}")
             }
             Self::Storing {
                 volume,
@@ -470,9 +478,27 @@ impl fmt::Display for DiskEvent<'_> {
                 volume,
                 first,
                 count,
-            } => write!(f, "volume {volume}: {count} records from {first}"),
-            Self::Failed { error } => f.write_str(error),
+            } => {
+                let volume = volume_name(volumes, volume);
+                write!(out, "volume {volume}: {count} records from {first}")
+            }
+            Self::Failed { error } => out.write_str(error),
         }
+    }
+}
+
+/// Shows a volume by its name, or by its number if it is not among `volumes`.
+pub(crate) fn volume_name(volumes: &[Volume], id: VolumeId) -> String {
+    match volumes.get(id.index()) {
+        Some(volume) => volume.name.to_owned(),
+        None => id.to_string(),
+    }
+}
+
+/// Shows the volume by its number. The hash of a run includes this text.
+impl fmt::Display for DiskEvent<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.write(f, &[])
     }
 }
 

@@ -17,7 +17,7 @@ use crate::names::{Client, Host, Incarnation, Peer};
 use crate::observer::{Cause, Context, DiskEvent, Event, Observer, Violation};
 use crate::plan::{Change, DiskFault};
 use chatroom_machine::Instant;
-use chatroom_machine::{Event as MachineEvent, Level, LinkNews, Machine, VolumeId};
+use chatroom_machine::{Event as MachineEvent, Level, LinkNews, Machine, Volume, VolumeId};
 use excerpt::Excerpt;
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -173,6 +173,8 @@ pub struct Recorder {
     pub(crate) unsynced: BTreeMap<usize, Vec<String>>,
     /// The number of the first record that is not durable, in each volume of each host.
     first_unsynced: BTreeMap<(Host, VolumeId), u64>,
+    /// The volumes of each host's machine.
+    pub(crate) volumes: BTreeMap<Host, &'static [Volume]>,
     /// See [`narrate`](Self::narrate).
     pub(crate) narration: Vec<(Instant, String, String)>,
     /// What is kept of a long run. `None` keeps everything.
@@ -265,6 +267,9 @@ impl Recorder {
             self.unsynced.insert(self.records.len(), texts);
         } else if let Event::Disk { who, event } = *event {
             self.note_durable(who.host, event);
+            if let Some(machine) = context.machine(who.host) {
+                self.volumes.insert(who.host, machine.volumes());
+            }
         }
         if self.admits(context.step, event) {
             let draft = self.draft(event);
@@ -335,7 +340,10 @@ impl Recorder {
                 ..Draft::of_plan("change", change.to_string())
             },
             Event::Over => Draft::of_plan("over", "the end of the plan".to_owned()),
-            Event::Disk { who, event } => Draft::of(*who, event.kind(), event.to_string()),
+            Event::Disk { who, event } => {
+                let volumes = self.volumes.get(&who.host).copied().unwrap_or_default();
+                Draft::of(*who, event.kind(), event.named(volumes))
+            }
             Event::Started { who } => {
                 Draft::of(*who, "started", format!("incarnation {}", who.number))
             }

@@ -298,7 +298,10 @@ fn a_disk_error_ends_the_incarnation_and_is_traced() {
         "{text}"
     );
     let after = text.split(" failed: ").nth(1).unwrap();
-    assert!(after.contains(" recovered: volume 1 record "), "{after}");
+    assert!(
+        after.contains(" recovered: volume total record "),
+        "{after}"
+    );
 }
 
 #[test]

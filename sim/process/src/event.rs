@@ -2,7 +2,10 @@
 //!
 //! A *volume* is one of the machine's logs or snapshots on disk.
 
-use chatroom_machine::{Breach, Conn, Disconnect, Event, Level, LinkNews, ListenerId, VolumeId};
+use chatroom_machine::{
+    Breach, Conn, Disconnect, Event, Level, LinkNews, ListenerId, Volume, VolumeId,
+};
+use chatroom_sim::observer::DiskEvent;
 use std::fmt;
 
 /// Something that a machine was told or did, or that happened to its process. `conn` is the
@@ -76,8 +79,8 @@ pub enum DriverEvent<N> {
         /// The kernel's handle.
         socket: Conn,
     },
-    /// An event between the machine and its disk.
-    Disk(DriverDiskEvent),
+    /// An event between the machine and its disk, and the machine's volumes.
+    Disk(DriverDiskEvent, &'static [Volume]),
     /// The machine or its driver broke the contract between them.
     Breach(Breach),
 }
@@ -104,7 +107,7 @@ impl<N: Event> Event for DriverEvent<N> {
     fn level(&self) -> Level {
         match self {
             Self::Emitted(event) => event.level(),
-            Self::Disk(DriverDiskEvent::Failed(_)) | Self::Breach(_) => Level::Warn,
+            Self::Disk(DriverDiskEvent::Failed(_), _) | Self::Breach(_) => Level::Warn,
             Self::Dialling { .. }
             | Self::DialFailed { .. }
             | Self::Opened { .. }
@@ -113,7 +116,7 @@ impl<N: Event> Event for DriverEvent<N> {
             | Self::Received { .. }
             | Self::Lost { .. }
             | Self::Closed { .. }
-            | Self::Disk(_) => Level::Debug,
+            | Self::Disk(..) => Level::Debug,
         }
     }
 
@@ -149,28 +152,38 @@ impl<N: fmt::Display> fmt::Display for DriverEvent<N> {
             }
             Self::Lost { conn, loss, .. } => write!(f, "driver: {conn} is lost: {loss:?}"),
             Self::Closed { conn, .. } => write!(f, "driver: {conn} is closed"),
-            Self::Disk(event) => write!(f, "driver: {event}"),
+            Self::Disk(event, volumes) => {
+                let event = event.as_disk_event();
+                write!(f, "driver: {}: {}", event.kind(), event.named(volumes))
+            }
             Self::Breach(breach) => breach.fmt(f),
         }
     }
 }
 
-impl fmt::Display for DriverDiskEvent {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+impl DriverDiskEvent {
+    pub(crate) fn as_disk_event(&self) -> DiskEvent<'_> {
         match self {
-            Self::Recovered(volume, number, _) => {
-                write!(f, "record {number} of volume {volume} was found")
-            }
-            Self::RecoveryDone(volume, next) => {
-                write!(f, "volume {volume} continues at record {next}")
-            }
-            Self::Storing(volume, first, count) => {
-                write!(f, "volume {volume} stores {count} records from {first}")
-            }
-            Self::Stored(volume, first, count) => {
-                write!(f, "volume {volume} has stored {count} records from {first}")
-            }
-            Self::Failed(error) => f.write_str(error),
+            Self::Recovered(volume, number, bytes) => DiskEvent::Recovered {
+                volume: *volume,
+                number: *number,
+                bytes,
+            },
+            Self::RecoveryDone(volume, next) => DiskEvent::RecoveryDone {
+                volume: *volume,
+                next: *next,
+            },
+            Self::Storing(volume, first, count) => DiskEvent::Storing {
+                volume: *volume,
+                first: *first,
+                count: *count,
+            },
+            Self::Stored(volume, first, count) => DiskEvent::Stored {
+                volume: *volume,
+                first: *first,
+                count: *count,
+            },
+            Self::Failed(error) => DiskEvent::Failed { error },
         }
     }
 }

@@ -90,13 +90,13 @@ impl<M: Machine> Machine for ObservedMachine<M> {
 
     fn handle_recovered(&mut self, now: Instant, volume: VolumeId, number: u64, record: &[u8]) {
         let event = DriverDiskEvent::Recovered(volume, number, record.into());
-        self.shared.emit(DriverEvent::Disk(event));
+        self.shared.emit(DriverEvent::Disk(event, self.volumes()));
         self.machine.handle_recovered(now, volume, number, record);
     }
 
     fn handle_recovery_done(&mut self, now: Instant, volume: VolumeId, next: u64) {
         let event = DriverDiskEvent::RecoveryDone(volume, next);
-        self.shared.emit(DriverEvent::Disk(event));
+        self.shared.emit(DriverEvent::Disk(event, self.volumes()));
         self.next[volume.index()] = next;
         self.machine.handle_recovery_done(now, volume, next);
     }
@@ -178,7 +178,7 @@ impl<M: Machine> Machine for ObservedMachine<M> {
         let next = &mut self.next[volume.index()];
         let event = DriverDiskEvent::Stored(volume, *next, count);
         *next += count as u64;
-        self.shared.emit(DriverEvent::Disk(event));
+        self.shared.emit(DriverEvent::Disk(event, self.volumes()));
         self.machine.handle_stored(now, volume, count)
     }
 

@@ -9,7 +9,7 @@ use chatroom_driver::LINGER;
 use chatroom_machine::{Conn, Disconnect, Instant, Machine};
 use chatroom_sim::engine::violation;
 use chatroom_sim::names::{Client, Host, Incarnation, Peer};
-use chatroom_sim::observer::{Cause, Context, DiskEvent, Ending, Event, Observer, Violation};
+use chatroom_sim::observer::{Cause, Context, Ending, Event, Observer, Violation};
 use chatroom_sim::plan::Change;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -326,40 +326,15 @@ impl<O> MachineObserver<O> {
                 conn: *conn,
                 link: self.known(host, *socket)?.link,
             },
-            DriverEvent::Disk(event) => {
+            DriverEvent::Disk(event, _) => {
                 self.failed |= matches!(event, DriverDiskEvent::Failed(_));
                 Event::Disk {
                     who,
-                    event: disk_event(event),
+                    event: event.as_disk_event(),
                 }
             }
             DriverEvent::Breach(_) => return None,
         })
-    }
-}
-
-fn disk_event(event: &DriverDiskEvent) -> DiskEvent<'_> {
-    match event {
-        DriverDiskEvent::Recovered(volume, number, bytes) => DiskEvent::Recovered {
-            volume: *volume,
-            number: *number,
-            bytes,
-        },
-        DriverDiskEvent::RecoveryDone(volume, next) => DiskEvent::RecoveryDone {
-            volume: *volume,
-            next: *next,
-        },
-        DriverDiskEvent::Storing(volume, first, count) => DiskEvent::Storing {
-            volume: *volume,
-            first: *first,
-            count: *count,
-        },
-        DriverDiskEvent::Stored(volume, first, count) => DiskEvent::Stored {
-            volume: *volume,
-            first: *first,
-            count: *count,
-        },
-        DriverDiskEvent::Failed(error) => DiskEvent::Failed { error },
     }
 }
 

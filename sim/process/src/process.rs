@@ -290,7 +290,8 @@ impl<M: Machine, const INJECTED_BUG: u8> Process<M, INJECTED_BUG> {
         if let Some(batch) = self.driver.take_batch() {
             for (volume, first, count) in batch.records().filter(|_| !batch.is_stalled()) {
                 let event = DriverDiskEvent::Storing(volume, first, count);
-                self.shared.emit(DriverEvent::Disk(event));
+                let volumes = self.driver.machine().volumes();
+                self.shared.emit(DriverEvent::Disk(event, volumes));
             }
             self.commit = Some((now + self.disk.latency(), batch));
         }
@@ -309,7 +310,8 @@ impl<M: Machine, const INJECTED_BUG: u8> Process<M, INJECTED_BUG> {
 
     fn fail(&mut self, error: &chatroom_driver::Error) {
         let event = DriverDiskEvent::Failed(error.to_string());
-        self.shared.emit(DriverEvent::Disk(event));
+        let volumes = self.driver.machine().volumes();
+        self.shared.emit(DriverEvent::Disk(event, volumes));
         self.halt(Halt::Crash);
     }
 

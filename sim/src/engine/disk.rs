@@ -6,7 +6,7 @@ use super::queue::Kind;
 use super::{Flow, Run};
 use crate::disk::{DiskError, SimDisk};
 use crate::names::Host;
-use crate::observer::{DiskEvent, Ending, Event};
+use crate::observer::{DiskEvent, Ending, Event, volume_name};
 use crate::plan::{CrashMode, DiskFault};
 use crate::random::Choice;
 use crate::waiver::Cause;
@@ -180,6 +180,8 @@ impl Run<'_> {
         if using.is_some_and(|using| using.batcher.discard(volume, through)) {
             return Ok(());
         }
+        let volumes = self.machines[host].as_ref().map(Machine::volumes);
+        let volume = volume_name(volumes.unwrap_or_default(), volume);
         let text = format!(
             "host {host} discards record {through} of volume {volume}, which is no log or has no \
              such record stored"
@@ -269,6 +271,7 @@ impl Run<'_> {
             if let Some((machine, now)) = self.call(host, "handle_stored")
                 && let Err(misuse) = machine.handle_stored(now, volume, count)
             {
+                let volume = volume_name(machine.volumes(), volume);
                 let text = format!("host {host}: handle_stored({volume}, {count}): {misuse}");
                 return self.fail("misuse", text);
             }

@@ -2,8 +2,8 @@
 
 use super::state::{State, Stored};
 use super::{Cause, EventReporter, Model, unsupported};
-use crate::observer::{DiskEvent, Event, Violation};
-use chatroom_machine::{Checked, Instant, Machine, VolumeId, VolumeKind};
+use crate::observer::{DiskEvent, Event, Violation, volume_name};
+use chatroom_machine::{Checked, Instant, Machine, Volume, VolumeId, VolumeKind};
 use std::rc::Rc;
 
 impl<M: Model> State<M> {
@@ -16,6 +16,9 @@ impl<M: Model> State<M> {
         reporter: &mut EventReporter<'_, M>,
     ) -> Result<(), Violation> {
         let who = self.who(host);
+        if let Some(recorder) = &mut reporter.recorder {
+            recorder.volumes.insert(who.host, machine.volumes());
+        }
         let disk = &mut self.nodes[usize::from(host)].disk;
         disk.resize_with(machine.volumes().len(), Stored::default);
         for (volume, stored) in (0..).map(VolumeId).zip(&*disk) {
@@ -34,6 +37,11 @@ impl<M: Model> State<M> {
             machine.handle_recovery_done(Instant::ZERO, volume, next);
         }
         Ok(())
+    }
+
+    /// Returns the volumes of a server, if it is running.
+    pub(super) fn volumes(&self, host: u8) -> &'static [Volume] {
+        self.live(host).map_or(&[], |live| live.machine.volumes())
     }
 
     /// Makes the first unsaved record of a storage volume durable, and tells its server.
@@ -83,6 +91,7 @@ impl<M: Model> State<M> {
                 Ok(())
             }
             Some(_) | None => {
+                let volume = volume_name(self.volumes(host), volume);
                 let text = format!(
                     "server {host} discards record {through} of volume {volume}, which is not stored"
                 );

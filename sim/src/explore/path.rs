@@ -6,10 +6,10 @@ use super::state::{Item, State, Tail};
 use super::step::Step;
 use super::{Bounds, EventReporter, Model, Start};
 use crate::names::Host;
-use crate::observer::{Event, Violation};
+use crate::observer::{Event, Violation, volume_name};
 use crate::plan::{Change, CrashMode, Direction, Plan, PlanError};
 use crate::trace::{Record, Recorder};
-use chatroom_machine::{Disconnect, Instant};
+use chatroom_machine::{Disconnect, Instant, VolumeId};
 
 /// The notes of a plan that contains a path: the bounds and the steps.
 const BOUNDS: &str = "explore";
@@ -225,6 +225,7 @@ fn describe<M: Model>(model: &M, state: &State<M>, step: Step) -> String {
         Step::Crash(host) => format!("server {host} is killed"),
         Step::Break(wire) => format!("the link {wire} breaks"),
         Step::Store(host, volume) => {
+            let volume = volume_name(state.volumes(host), VolumeId(volume));
             format!("a record of server {host}'s volume {volume} becomes durable")
         }
     }

@@ -47,7 +47,7 @@ impl Recorder {
                 |record| own(record).map_or_else(|| as_text(record), |text| abridged(&text));
             let records: Vec<_> = records.map(describe).collect();
             let text = format!(
-                "volume {id} ({}) from record {first}: {}",
+                "volume {} from record {first}: {}",
                 volume.name,
                 records.join(" | ")
             );

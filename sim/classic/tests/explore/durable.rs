@@ -132,14 +132,14 @@ fn found(steps: &[Step], forgets: bool) -> Vec<String> {
 fn crash_loses_only_unstored_records() {
     let say = Step::Say(0);
     let store = Step::Store(0, 0);
-    let none = "volume 0 up to record 0";
+    let none = "volume said up to record 0";
     assert_eq!(found(&[say, say], false), [none]);
-    let first = "volume 0 record 0 broadcast s0l0n0.\\n";
-    let expected = [first, "volume 0 up to record 1"];
+    let first = "volume said record 0 broadcast s0l0n0.\\n";
+    let expected = [first, "volume said up to record 1"];
     assert_eq!(found(&[say, store, say], false), expected);
     assert_eq!(found(&[say, say, store], false), expected);
     // The numbering continues although no record is left.
-    assert_eq!(found(&[say, store], true), ["volume 0 up to record 1"]);
+    assert_eq!(found(&[say, store], true), ["volume said up to record 1"]);
 }
 
 #[test]

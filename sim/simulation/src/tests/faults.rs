@@ -96,7 +96,7 @@ fn a_crash_falls_between_two_records_only_if_the_plan_says_so() {
     let mut failure = first_failure(&simulation);
     let report = failure.to_string();
     let is_loss = |line: &str| {
-        line.contains("dies before it has synced volume 0 (pairs)")
+        line.contains("dies before it has synced volume pairs from")
             && line.contains(": first | second")
     };
     assert!(report.lines().any(is_loss), "{report}");
