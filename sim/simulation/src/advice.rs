@@ -42,10 +42,11 @@ pub fn report_waivers(run: &Sometimes) {
 pub fn skipped_purpose(plan: &Plan, run: &Sometimes) -> Option<String> {
     let property = plan.saved_for()?;
     let skips = |waiver: &Waiver| waiver.skips(property) || waiver.property == SAVED_PROPERTY;
-    // Where broken servers gave a wrong reply, correct ones may give none.
+    // Where broken servers gave a wrong reply, correct ones may give none. A reply that answers no
+    // request needs no operation either.
     let mut waivers = run
         .waivers()
-        .filter(|waiver| waiver.cause != Cause::NO_OUTPUT);
+        .filter(|waiver| ![Cause::NO_OUTPUT, Cause::NO_OPERATION].contains(&waiver.cause));
     let Waiver { cause, at, .. } = waivers.find(skips)?;
     Some(format!(
         "the plan was saved for {property}, which this run did not check from {at} on, because \

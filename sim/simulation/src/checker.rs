@@ -27,6 +27,7 @@ const LIVENESS_CHECKED: &str = "liveness checked";
 const LOST_DISK: Cause = Cause::new("a disk was lost, and `lost_disks` is not set");
 const WEAKENED: Cause =
     Cause::new("the servers refused everything while one was down, or after a lost disk");
+const NOT_ASKED: Cause = Cause::new("some server was sent no operation after the recovery time");
 const NO_SUCH_PROPERTY: Cause = Cause::new("the simulation has no property of that name");
 
 /// The checker of one run of a [`Simulation`], which [`Subject::prepare`] creates.
@@ -54,17 +55,18 @@ pub struct Checker<P: Protocol> {
     /// protocols for a check that the user has not written.
     serves_with: u16,
     has_lost_disk: bool,
+    is_saved_for_availability: bool,
     /// The servers that the plan has told to shut down.
     stopping: BTreeSet<Host>,
     /// The early returns of the properties of [`Simulation::always`], and the names of those that
-    /// have been checked at some time.
+    /// have been checked at some time while a server ran.
     skipped: Sometimes,
     ever_checked: BTreeSet<&'static str>,
     was_liveness_checked: bool,
     /// What had been answered when the servers had to have recovered.
     at_recovery: Option<Answers>,
-    /// The step at which each server was first sent an operation since then.
-    asked: BTreeMap<Host, u64>,
+    /// The links that have carried an operation since then, each with its server and the first step.
+    asked: BTreeMap<u64, (Host, u64)>,
     /// The state in which the properties of [`Simulation::always`] were last checked.
     checked: Option<Version>,
     /// The step of the latest input or output of any server, which a report marks as the cause of a
@@ -117,6 +119,8 @@ impl<P: Protocol> Checker<P> {
             demands: simulation.demands,
             serves_with: serves_with.min(plan.hosts),
             has_lost_disk: false,
+            is_saved_for_availability: simulation.model.is_some()
+                && plan.saved_for() == Some(AVAILABILITY),
             stopping: BTreeSet::new(),
             skipped: Sometimes::new(),
             ever_checked: BTreeSet::new(),
@@ -195,6 +199,7 @@ impl<P: Protocol> Checker<P> {
                 Violation::unless_panics(name, self.last_activity, || check(&cluster))?;
                 match cluster.waived.take() {
                     Some(cause) => self.skipped.excuse(name, cause, context.now),
+                    None if cluster.servers().next().is_none() => {}
                     None => _ = self.ever_checked.insert(name),
                 }
             }
@@ -242,25 +247,31 @@ impl<P: Protocol> Checker<P> {
         excuse: Option<Cause>,
     ) -> Result<(), Violation> {
         let completed = self.answers().completed;
-        let is_unavailable = self.demands.complete_operations
-            && self.asked.len() == running
-            && self
-                .at_recovery
-                .is_some_and(|then| then.completed == completed);
-        if !is_unavailable {
+        let has_served = |then: Answers| then.completed < completed;
+        if !self.demands.complete_operations || self.at_recovery.is_some_and(has_served) {
             return Ok(());
         }
+        // A client that has gone does not see whether its operation completes.
+        self.asked.retain(|link, _| self.unanswered.is_open(*link));
+        let hosts: BTreeSet<_> = self.asked.values().map(|(host, _)| host).collect();
+        let were_all_asked = self.at_recovery.is_some() && hosts.len() == running;
         let is_weakened = running < self.serves_with.into() || self.has_lost_disk;
         let excuse = self.recovery.why_not_due(now).or(excuse);
-        if let Some(cause) = excuse.or(is_weakened.then_some(WEAKENED)) {
+        let excuse = excuse.or((!were_all_asked).then_some(NOT_ASKED));
+        let Some(cause) = excuse.or(is_weakened.then_some(WEAKENED)) else {
+            let steps = self.asked.values().map(|(_, step)| *step);
+            return Violation::unless(false, AVAILABILITY, steps, || {
+                "every server was sent an operation after the recovery time, and none completed. \
+                 If the servers may refuse everything, set `completes_operations(false)`"
+                    .into()
+            });
+        };
+        if self.is_saved_for_availability {
+            self.cases.waive(AVAILABILITY, cause, now);
+        } else if were_all_asked {
             self.cases.excuse(AVAILABILITY, cause, now);
-            return Ok(());
         }
-        Violation::unless(false, AVAILABILITY, self.asked.values().copied(), || {
-            "every server was sent an operation after the recovery time, and none completed. If \
-             the servers may refuse everything, set `completes_operations(false)`"
-                .into()
-        })
+        Ok(())
     }
 
     /// Checks that a server ends only because of the plan.
@@ -363,9 +374,10 @@ impl<P: Protocol> Observer<Node<P>> for Checker<P> {
             check.observe(context, event)?;
         }
         if let Some((host, requested)) = before
+            && let Event::ClientSent { link, .. } = *event
             && self.answers().requested > requested
         {
-            self.asked.entry(host).or_insert(context.step);
+            self.asked.entry(link).or_insert((host, context.step));
         }
         self.lines.observe(context, event)?;
         if let Event::Ended { who, .. } = event {

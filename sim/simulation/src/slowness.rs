@@ -21,7 +21,8 @@ impl Slowness {
         if let Some(most) = self.links.filter(|_| is_drawn("links")) {
             let jitter = plan.net.jitter.as_micros().min(most.as_micros() / 10);
             plan.net.jitter = Duration::from_micros(jitter);
-            plan.slow_down_links(Duration::from_micros(most.as_micros() - jitter));
+            let latency = (most.as_micros() - jitter).max(1);
+            plan.slow_down_links(Duration::from_micros(latency));
         }
         if let Some(by) = self.disks.filter(|_| is_drawn("disks")) {
             plan.slow_down_disks(by, choice);

@@ -257,3 +257,65 @@ fn an_observer_changes_no_plan() {
         );
     }
 }
+
+/// Returns a plan for three servers that was saved for `property`.
+fn saved(property: &str, changes: &str) -> String {
+    format!(
+        "chatroom-plan 1\nseed 0\nhosts 3\nend 20000000\nnote saved-for {property}\nat 0 start 0\n\
+         at 0 start 1\nat 0 start 2\n{changes}"
+    )
+}
+
+/// Returns the lines of a plan in which a client of each server sends a request, and then does `this`.
+fn asks_and(this: &str) -> String {
+    let mut lines = String::new();
+    for (at, verb, text) in [
+        (0, "open", " 1"),
+        (9_000, "say", " \"1\\n\""),
+        (9_001, this, ""),
+    ] {
+        for host in (0..3).filter(|_| !verb.is_empty()) {
+            lines += &format!("at {} {verb} {host}/0{text}\n", 6_000_000 + at);
+        }
+    }
+    lines
+}
+
+#[test]
+fn clients_that_do_not_wait_are_owed_no_operation() {
+    checked(Bug::None).assert_plan_passes(&saved("exit", &asks_and("leave")));
+}
+
+#[test]
+#[should_panic(expected = "saved for availability, which this run did not check")]
+fn a_plan_that_was_saved_for_availability_must_check_it() {
+    let plan = saved("availability", &asks_and(""));
+    let prompt = checked(Bug::None).verdict(&Plan::parse(plan.as_bytes()).unwrap());
+    assert_eq!(prompt.unwrap().sometimes.waivers().count(), 0);
+    let patient = checked(Bug::None).recovery_time(Duration::from_millis(7_000));
+    patient.assert_plan_passes(&plan);
+}
+
+#[test]
+fn a_plan_that_was_saved_for_a_stray_reply_needs_no_operation() {
+    let others = relays(Bug::None).linearizable(model(|_| Request::Other));
+    others.assert_plan_passes(&saved("linearizability", &asks_and("")));
+}
+
+#[test]
+#[should_panic(expected = "9 of 9 runs did not check each")]
+fn a_state_without_servers_checks_no_property() {
+    let each = |cluster: &Cluster<'_, Relay>| {
+        cluster.servers().for_each(|_| cluster.waive("it rained"));
+    };
+    let simulation = relays(Bug::None).always("each", each);
+    simulation.assert_passes(Profile::Calm, 0..1);
+}
+
+#[test]
+fn the_declared_latency_may_be_zero() {
+    assert_eq!(
+        violated(&relays(Bug::None).slow_links(Duration::ZERO)),
+        None
+    );
+}
