@@ -146,6 +146,7 @@
 //!    machines, and ends the run with a [`Violation`](observer::Violation). A pair of observers is
 //!    an observer. Use [`Sometimes`](sometimes::Sometimes) to count the cases that a check depends
 //!    on. [`linearizability`] has a ready-made observer, which needs only a sequential model.
+//!    Before you demand progress, ask [`recovery`] whether the servers must have recovered.
 //! 4. Write a generator that maps seeds to plans, drawing from [`Choice`](random::Choice). Any list
 //!    of changes is a valid plan, so the generator need not keep track of the grid's state.
 //!
@@ -198,7 +199,6 @@ mod net;
 pub mod observer;
 pub mod plan;
 pub mod random;
-#[doc(hidden)]
 pub mod recovery;
 pub mod shrink;
 pub mod sometimes;

@@ -1,13 +1,64 @@
 //! Decides whether correct servers must have recovered by now, and if not, why not.
 //!
 //! They must once no fault is in effect, enough of them are running, and their recovery time has
-//! passed since the last fault, start or exit. Every checker of liveness asks [`Recovery`].
+//! passed since the last fault, start or exit.
 //!
 //! The answer follows from the events of the run, and never from the plan's phases. Shrinking removes
 //! restarts and repairs, and moves the end of a run, and correct servers must pass whatever it tries.
 //! A fault that no server can notice excuses nothing.
 //!
-//! This is not a stable interface.
+//! # Example
+//!
+//! The checker of a [`Subject`](crate::subject::Subject) creates a [`Recovery`] in `prepare`, and
+//! passes it every event. Before the checker reports a lack of progress, it asks for an excuse. It
+//! records the excuse as a waiver, so that a sweep can say how many runs were checked.
+//!
+//! ```
+//! use chatroom_machine::{Duration, Machine};
+//! use chatroom_sim::observer::{Context, Event, Observer, Violation};
+//! use chatroom_sim::{plan::Plan, recovery::Recovery, sometimes::Sometimes};
+//!
+//! /// Demands that the servers answer a client in the end.
+//! struct Progress {
+//!     recovery: Recovery,
+//!     is_waiting: bool,
+//!     /// What `Subject::sometimes` returns.
+//!     sometimes: Sometimes,
+//! }
+//!
+//! impl Progress {
+//!     fn new(plan: &Plan) -> Self {
+//!         let recovery = Recovery::new(plan, Duration::from_millis(2000))
+//!             .answering_within(Duration::from_millis(500));
+//!         Self { recovery, is_waiting: false, sometimes: Sometimes::new() }
+//!     }
+//! }
+//!
+//! impl<M: Machine> Observer<M> for Progress {
+//!     fn observe(
+//!         &mut self,
+//!         context: &Context<'_, M>,
+//!         event: &Event<'_, M::Event>,
+//!     ) -> Result<(), Violation> {
+//!         self.recovery.observe(context.now, event);
+//!         match event {
+//!             Event::ClientSent { .. } => self.is_waiting = true,
+//!             Event::ClientReceived { .. } | Event::ClientLost { .. } => self.is_waiting = false,
+//!             Event::Over => match self.recovery.why_not_due(context.now) {
+//!                 Some(cause) => self.sometimes.waive("progress", cause, context.now),
+//!                 None => Violation::unless(!self.is_waiting, "progress", [context.step], || {
+//!                     "the last request was never answered".to_owned()
+//!                 })?,
+//!             },
+//!             _ => {}
+//!         }
+//!         Ok(())
+//!     }
+//! }
+//! ```
+//!
+//! The deadline is the same for all servers. If a fault should excuse only the servers that it
+//! concerns, go through [`Recovery::faults`] instead.
 
 mod effects;
 #[cfg(test)]
@@ -40,7 +91,7 @@ pub struct Fault {
     is_tolerated: bool,
 }
 
-/// Follows the faults of one run.
+/// Follows the faults of one run. The [module](self) has an example.
 #[derive(Clone, Debug)]
 pub struct Recovery {
     recovery_time: Duration,
@@ -139,7 +190,7 @@ impl Recovery {
         self
     }
 
-    /// Takes note of an event.
+    /// Takes note of an event. Call this for every event of the run, in order.
     pub fn observe<E>(&mut self, now: Instant, event: &Event<'_, E>) {
         self.struck.clear();
         match *event {

@@ -24,6 +24,7 @@ pub trait Subject {
     /// Creates the machines.
     type World: World;
     /// The checker, which observes a run and reports violations of the protocol's properties.
+    /// It learns from [`Recovery`](crate::recovery::Recovery) when it may demand progress.
     type Judge: Observer<<Self::World as World>::Machine>;
 
     /// Returns the draft of a seed's plan, which [`AnySubject::plan`] completes. It comes from the
