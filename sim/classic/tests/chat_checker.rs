@@ -1141,13 +1141,16 @@ fn damaged_bytes_excuse_a_wrong_identity() {
             Ok(())
         })
     };
-    let damage = |share| with(grid(&[]), &[(2500, Change::Damage(BOTH, share))]);
-    for share in [0, 1] {
-        assert_eq!(find_violation(&damage(share), &unaltered()), None);
+    let damaged = with(grid(&[]), &[(2500, Change::Damage(BOTH, 1))]);
+    // Any other fault of the link excuses the broken session, but not the identity.
+    let lag = Change::Lag(BOTH, Duration::from_micros(1));
+    let intact = with(grid(&[]), &[(2500, lag)]);
+    for plan in [&damaged, &intact] {
+        assert_eq!(find_violation(plan, &unaltered()), None);
     }
-    assert_eq!(find_violation(&damage(1), &wrong_identity()), None);
+    assert_eq!(find_violation(&damaged, &wrong_identity()), None);
     let (property, text, _) =
-        find_violation(&damage(0), &wrong_identity()).expect("nothing is damaged");
+        find_violation(&intact, &wrong_identity()).expect("nothing is damaged");
     assert_eq!(property, ACCURACY);
     assert_eq!(
         text,

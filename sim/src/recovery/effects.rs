@@ -121,6 +121,7 @@ pub(super) fn ends(fault: &Change, later: &Change) -> bool {
         (StopReading(client, _), _) => later.client() == Some(*client),
         (Cut(one), Mend(other)) | (Clog(one), Unclog(other)) => one == other,
         (Pause(one), Resume(other)) => one == other,
+        (Pause(_), Pause(_)) => false,
         (Disk(one, old), Disk(other, new)) => {
             one == other && discriminant(old) == discriminant(new)
         }

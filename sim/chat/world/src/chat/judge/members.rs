@@ -98,7 +98,7 @@ impl Judge {
         let since = state.started_at.max(state.resumed_at);
         let (target, at) = self.members.target[host];
         let (reported, from) = self.members.reported[host];
-        let late = past(at.max(since), DETECTION_LIMIT, now) && !self.faults.is_paused(who.host);
+        let late = past(at.max(since), DETECTION_LIMIT, now) && !self.is_paused(who.host);
         let text = if late && reported != target {
             format!(
                 "server {who} has not adopted the grid size of {target} that it was given at {at}"

@@ -31,15 +31,15 @@ pub use property::*;
 
 use super::{Chat, Setup, cases};
 use chatroom_chat::{ChatEvent, NodeEvent, Options};
-use chatroom_core::{Limits, MASTERS};
+use chatroom_core::{DIAL, Limits, MASTERS};
 use chatroom_machine::{Conn, Duration, Instant};
 use chatroom_sim::names::{Client, Host, Incarnation};
 use chatroom_sim::observer::{Context, Ending, Event, Observer, Violation};
 use chatroom_sim::plan::{Change, Plan};
+use chatroom_sim::recovery::Recovery;
 use chatroom_sim::sometimes::Sometimes;
 use chatroom_sim::waiver;
 use client::Request;
-use faults::Faults;
 use members::Members;
 use state::{Handles, IncarnationState, Link, host_of};
 use std::collections::BTreeMap;
@@ -92,7 +92,10 @@ pub struct Judge {
     /// The connection handles of each host's current process.
     handles: Vec<Handles>,
     clients: BTreeMap<Client, usize>,
-    faults: Faults,
+    recovery: Recovery,
+    /// For each pair of servers, the smaller id first: when one last had good reason to disconnect
+    /// the other.
+    losses: BTreeMap<(Host, Host), Instant>,
     members: Members,
     /// Links with replies that are checked once all events of the same moment have been seen.
     unchecked: Vec<usize>,
@@ -150,7 +153,8 @@ impl Judge {
             links: Vec::new(),
             handles: vec![Handles::default(); hosts],
             clients: BTreeMap::new(),
-            faults: Faults::new(hosts),
+            recovery: Recovery::new(plan, AFTERMATH).opening_within(DIAL),
+            losses: BTreeMap::new(),
             members: Members::new(hosts),
             unchecked: Vec::new(),
             unchecked_at: Instant::ZERO,
@@ -214,13 +218,11 @@ impl Judge {
             self.sometimes.hit(cases::RETURN);
         }
         self.handles[host].clear();
-        self.faults.reset_host(who.host);
         self.members.set_reported(now, host, self.hosts);
         self.incarnations[host].push(IncarnationState::new(who, now, self.hosts));
     }
 
     fn handle_ended(&mut self, step: u64, who: Incarnation, how: Ending) -> CheckResult {
-        self.faults.reset_host(who.host);
         let state = &mut self.incarnations[who.host.index()][who.number as usize];
         state.ended = Some(how);
         if how == Ending::Done {
@@ -251,7 +253,6 @@ impl Judge {
     }
 
     fn handle_change(&mut self, now: Instant, change: &Change) {
-        self.faults.handle_change(now, change);
         if change.corrupts_link() {
             self.damaged = true;
             for property in OF_INTACT_LINKS {
@@ -393,6 +394,7 @@ impl<M: Chat> Observer<M> for Judge {
         if now >= self.next_scan {
             self.scan(context)?;
         }
+        self.recovery.observe(now, event);
         match event {
             Event::Received {
                 who,
@@ -416,12 +418,8 @@ impl<M: Chat> Observer<M> for Judge {
             Event::Change { change } => self.handle_change(now, change),
             Event::Started { who } => self.handle_started(now, *who),
             Event::Ended { who, how } => return self.handle_ended(step, *who, *how),
-            Event::Paused { who } => {
-                self.faults.set_paused(who.host, now, true);
-                self.state_mut(*who).paused_at = now;
-            }
+            Event::Paused { who } => self.state_mut(*who).paused_at = now,
             Event::Resumed { who } => {
-                self.faults.set_paused(who.host, now, false);
                 let state = self.state_mut(*who);
                 let span = now.since(state.paused_at);
                 state

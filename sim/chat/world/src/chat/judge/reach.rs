@@ -104,7 +104,7 @@ impl Judge {
         if self.damaged || gone(other) || gone(who) {
             return true;
         }
-        let last_fault = self.faults.last_fault_between(who.host, other.host, now);
+        let last_fault = self.last_fault_between(who.host, other.host, now);
         let is_recent = !past(last_fault, AFTERMATH, now);
         if is_recent {
             self.sometimes.excuse(ACCURACY, RECENT_FAULT, now);
@@ -122,8 +122,7 @@ impl Judge {
         !self.damaged
             && !any_ended
             && self
-                .faults
-                .paused_together(who.host, other.host, now)
+                .paused_together(who, other, now)
                 .is_some_and(|(before, since)| past(before, AFTERMATH, since))
     }
 
@@ -162,7 +161,7 @@ impl Judge {
         let disputed = disagreed
             && (self.links[link].size_disputed || self.members.ever_removed(who.host, other.host));
         if self.damaged {
-            self.faults.record_loss(who.host, other.host, now);
+            self.record_loss(who.host, other.host, now);
         }
         let right = match reason {
             CloseReason::Silent => {
@@ -180,7 +179,7 @@ impl Judge {
             CloseReason::Removed => self.was_removed(who, index),
             CloseReason::FellBehind => {
                 self.sometimes.hit(cases::FELL_BEHIND);
-                self.faults.record_loss(who.host, other.host, now);
+                self.record_loss(who.host, other.host, now);
                 self.limits.lag < SMALL_LAG
             }
             CloseReason::Ending => self.state(who).shutting_down,
@@ -197,7 +196,7 @@ impl Judge {
             | CloseReason::Outdated
             | CloseReason::NoIdentity => {
                 self.sometimes.hit(cases::MALFORMED_LINE);
-                self.faults.record_loss(who.host, other.host, now);
+                self.record_loss(who.host, other.host, now);
                 // The first line was sent before a resize, and the `hello` after it.
                 let resized = reason == CloseReason::OtherSize
                     && self.members.recently_disagreed(who.host, other.host, now);
@@ -256,7 +255,7 @@ impl Judge {
             self.sometimes.hit(cases::CONTESTED);
             self.damaged || self.state(who).up[other.host.index()].is_some()
         } else if reason.is_fault() {
-            self.faults.record_loss(who.host, other.host, now);
+            self.record_loss(who.host, other.host, now);
             self.damaged || disagreed
         } else {
             !matches!(reason, CloseReason::NoGreeting | CloseReason::DialTimeout)
@@ -310,7 +309,7 @@ impl Judge {
                 .is_some_and(|who| self.state(who).ended.is_some());
             let is_overdue = |since| past(since, HEARTBEAT + HEARTBEAT_DELAY, now);
             // A server that has just been paused itself could not have noticed anything.
-            let is_awake = |who: Incarnation| is_overdue(self.faults.last_fault_of(who.host, now));
+            let is_awake = |who: Incarnation| is_overdue(self.last_fault_of(who.host, now));
             ours.up
                 && ours.who.is_some_and(is_awake)
                 && (has_ended || is_overdue(ours.last_received))
@@ -327,7 +326,7 @@ impl Judge {
             return Ok(());
         };
         let who = state.who;
-        if self.faults.is_paused(who.host) {
+        if self.is_paused(who.host) {
             self.state_mut(who).resumed_at = now;
             return Ok(());
         }
@@ -355,19 +354,19 @@ impl Judge {
         }
         let a = one.who;
         let b = other.who;
+        let seen = one.up[b.host.index()];
+        let back = other.up[a.host.index()];
+        if seen.is_some() && seen == back {
+            return Ok(());
+        }
         let able = one.started_at.max(other.started_at);
-        let able = able.max(self.faults.last_fault_between(a.host, b.host, now));
+        let able = able.max(self.last_fault_between(a.host, b.host, now));
         let able = able.max(
             self.members
                 .disagreed_until(a.host, b.host, now)
                 .unwrap_or(able),
         );
         if !past(able, RECONNECT_LIMIT, now) {
-            return Ok(());
-        }
-        let seen = one.up[b.host.index()];
-        let back = other.up[a.host.index()];
-        if seen.is_some() && seen == back {
             return Ok(());
         }
         let shown = |seen: Option<usize>| match seen {

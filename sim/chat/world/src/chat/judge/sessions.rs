@@ -404,11 +404,10 @@ impl Judge {
                 let late = due.filter(|broadcast| past(broadcast.at, SETTLED, now));
                 if let Some(broadcast) = late
                     && !in_flight(to, from.sent, broadcast.end.saturating_sub(from.base), now)
-                    && !self.faults.is_paused(sender.host)
-                    && !self.faults.is_paused(receiver.host)
+                    && !self.is_paused(sender.host)
+                    && !self.is_paused(receiver.host)
                     && past(
-                        self.faults
-                            .last_fault_between(sender.host, receiver.host, now),
+                        self.last_fault_between(sender.host, receiver.host, now),
                         SETTLED,
                         now,
                     )
@@ -456,8 +455,7 @@ impl Judge {
                 && past(to.last_received.max(state.resumed_at), STALL, now)
                 && !self.damaged
                 && past(
-                    self.faults
-                        .last_fault_between(sender.host, state.who.host, now),
+                    self.last_fault_between(sender.host, state.who.host, now),
                     SETTLED,
                     now,
                 )
@@ -497,7 +495,7 @@ impl Judge {
             .iter()
             .flatten()
             .filter_map(|state| state.broadcasts.last());
-        last.all(|broadcast| past(broadcast.at, SETTLED + STALL, now)) && self.faults.is_over(now)
+        last.all(|broadcast| past(broadcast.at, SETTLED + STALL, now)) && self.are_faults_over(now)
     }
 
     /// Checks that a server's counters agree with what was observed.
