@@ -52,13 +52,15 @@
 //! budget is *undecided*: it neither passes nor fails, and is counted as [`UNDECIDED`].
 //!
 //! Registers are fast to check, especially if every write has a unique value. The checker runs the
-//! model to find out which operations are reads and which overwrite the state. For models such as
-//! queues, the cost can double with each concurrent or unanswered operation. If many histories are
-//! undecided, use more keys or shorter bursts of requests.
+//! model to find out which operations are reads and which overwrite the state. Replies may carry
+//! a version or a count, even if many writes go unanswered. For models such as queues, the cost can
+//! double with each concurrent or unanswered operation. If many histories are undecided, use more
+//! keys or shorter bursts of requests.
 
 mod accesses;
 mod history;
 mod observer;
+mod pool;
 mod pruning;
 mod search;
 mod transitions;

@@ -22,4 +22,5 @@ mod mutants;
 mod paxos;
 mod services;
 mod teaching;
+mod versions;
 mod view;

@@ -51,6 +51,8 @@ pub(super) struct Transition {
 
 trait ErasedModel {
     fn apply(&mut self, operation: usize, state: usize) -> Transition;
+    /// Like `apply`, but numbers only the state, and only if the output is the expected one.
+    fn next(&mut self, operation: usize, state: usize, expected: Option<usize>) -> Option<usize>;
     /// Compares the result of `apply` with `expected`, without the cost of numbering it.
     fn gives(&self, operation: usize, state: usize, expected: Transition) -> bool;
     /// Returns the number of states seen so far.
@@ -78,6 +80,12 @@ impl<S: Model> ErasedModel for NumberedModel<'_, S> {
             state: self.states.number(state),
             output: self.outputs.number(output),
         }
+    }
+
+    fn next(&mut self, operation: usize, state: usize, expected: Option<usize>) -> Option<usize> {
+        let (state, output) = self.run(operation, state);
+        let fits = expected.is_none_or(|expected| output == *self.outputs.values[expected]);
+        fits.then(|| self.states.number(state))
     }
 
     fn gives(&self, operation: usize, state: usize, expected: Transition) -> bool {
@@ -139,7 +147,7 @@ pub(super) struct Transitions<'a> {
     model: Box<dyn ErasedModel + 'a>,
     pub(super) table: Option<Table>,
     /// The results so far, if there is no table.
-    cache: HashMap<(usize, usize), Transition>,
+    cache: HashMap<(usize, usize, Option<usize>), Option<usize>>,
     /// Whether `apply` has returned a guess that the model contradicts.
     pub(super) has_guessed_wrong: bool,
     /// The work done so far, including that of searches.
@@ -210,15 +218,23 @@ impl<'a> Transitions<'a> {
         });
     }
 
-    pub(super) fn apply(&mut self, operation: usize, state: usize) -> Transition {
+    /// Returns the state after an operation, or `None` if it does not give the expected output.
+    pub(super) fn apply(
+        &mut self,
+        operation: usize,
+        state: usize,
+        output: Option<usize>,
+    ) -> Option<usize> {
         self.steps += 1;
         let Some(table) = &self.table else {
-            return *self.cache.entry((operation, state)).or_insert_with(|| {
-                self.steps += STATE_STEPS;
-                self.model.apply(operation, state)
+            let cached = self.cache.entry((operation, state, output));
+            return *cached.or_insert_with(|| {
+                let next = self.model.next(operation, state, output);
+                self.steps += next.map_or(ENTRY_STEPS, |_| STATE_STEPS);
+                next
             });
         };
-        match &table.rows[operation] {
+        let next = match &table.rows[operation] {
             Row::Varying { by_state, .. } => by_state[state],
             &Row::Constant(constant) => {
                 if table.precision == Precision::Guessed {
@@ -226,6 +242,8 @@ impl<'a> Transitions<'a> {
                 }
                 constant
             }
-        }
+        };
+        let fits = output.is_none_or(|output| output == next.output);
+        fits.then_some(next.state)
     }
 }
