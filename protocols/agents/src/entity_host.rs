@@ -469,6 +469,7 @@ impl EntityHost {
             supervisor,
             run: &run,
             coming: self.dispatcher.growth_of(group),
+            coming_to_disk: self.dispatcher.total_growth(),
         };
         let entry = match (run.work, report) {
             (Work::Early, Ok(Report::Done { effects })) => {

@@ -24,6 +24,8 @@ mod effect;
 mod endless;
 #[cfg(test)]
 mod erasure;
+#[cfg(test)]
+mod fan_out;
 mod faults;
 mod feed;
 mod generate;

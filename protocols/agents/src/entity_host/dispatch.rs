@@ -285,6 +285,10 @@ impl Dispatcher {
         self.growth.get(&group).copied().unwrap_or(0)
     }
 
+    pub(super) fn total_growth(&self) -> usize {
+        self.growth.values().sum()
+    }
+
     /// Lets the calls of `runs` be handed out again, if their tickets are still valid.
     pub(super) fn release(&mut self, runs: impl IntoIterator<Item = Run>) {
         for run in runs {

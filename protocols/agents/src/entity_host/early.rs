@@ -108,7 +108,8 @@ impl EarlyRuns {
             && !server.is_stopping()
             && shard.entities.is_idle(key)
             && !shard.entities.has_had(key, call)
-            && shard.has_room_for(0);
+            && shard.has_room_for(0)
+            && shard.fits_on_disks(0, 0);
         if !can_run {
             return Start::LogFirst;
         }

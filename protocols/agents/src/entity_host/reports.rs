@@ -44,6 +44,8 @@ pub(super) struct Checker<'a> {
     pub(super) run: &'a Run,
     /// By how many bytes the reports that are on their way through the log will grow the shard.
     pub(super) coming: usize,
+    /// The same for all shards, which share the disks.
+    pub(super) coming_to_disk: usize,
 }
 
 /// What is logged for a report.
@@ -167,9 +169,11 @@ impl Checker<'_> {
                     .min(self.shard.entities.state(&self.run.key).len());
             }
         }
-        self.shard
-            .has_room_for(self.coming + earlier + growth)
-            .then_some(growth)
+        let fits = self.shard.has_room_for(self.coming + earlier + growth)
+            && self
+                .shard
+                .fits_on_disks(self.coming_to_disk, earlier + growth);
+        fits.then_some(growth)
     }
 
     /// The worker has seen no error, so only the server's log can tell.
@@ -191,7 +195,7 @@ impl Checker<'_> {
     fn check_disk_space(&self, size: usize, growth: usize) -> Result<(), Rejection> {
         let room = self
             .shard
-            .check_disk_space(&self.run.key, size, growth, self.coming);
+            .check_disk_space(&self.run.key, size, growth, self.coming_to_disk);
         room.map_err(|claim| match claim {
             Claim::Waiting | Claim::Internal => Rejection::NoRoom(LOW_DISK.into()),
             // The log would fail any client's call that has no room.

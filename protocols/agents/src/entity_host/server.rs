@@ -101,6 +101,7 @@ pub(crate) trait Server {
             group: self.directory().group(group).id,
             state,
             entities: state.entities(bucket)?,
+            voters: self.directory().group(group).voters.len(),
             allowance: self.allowance(group),
             is_short_lately: self.is_short_lately(),
             high_water: self.high_water(),
@@ -115,13 +116,14 @@ pub(crate) struct Shard<'a> {
     pub(super) group: GroupId,
     pub(super) state: &'a State,
     pub(super) entities: &'a Entities,
+    pub(super) voters: usize,
     pub(super) allowance: Allowance,
     pub(super) is_short_lately: bool,
     pub(super) high_water: usize,
 }
 
 impl Shard<'_> {
-    /// Returns whether the shard can grow by `bytes` and still take any work.
+    /// Returns whether the shard can grow by `bytes` and still take any work, if its disks allow.
     pub(super) fn has_room_for(&self, bytes: usize) -> bool {
         let state = self.state;
         let pressure = state
@@ -129,7 +131,6 @@ impl Shard<'_> {
             .map(|bounds| state.backlog.pressure(bounds.high_water));
         state.used() + state.backlog.outboxes + bytes < Store::quota(&state.settings.attributes)
             && pressure < Some(Backpressure::Clients)
-            && Allowance::for_growth(bytes) <= self.allowance
     }
 }
 

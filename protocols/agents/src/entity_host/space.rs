@@ -90,8 +90,15 @@ pub(super) fn check_import(
 }
 
 impl Shard<'_> {
+    /// Returns whether the disks have room for `growth` without their reserve. The results that this
+    /// server has logged in any shard, and that are not yet applied, cause `coming`.
+    pub(super) fn fits_on_disks(&self, coming: usize, growth: usize) -> bool {
+        // Each server leads other shards, and may have admitted as much as this one.
+        Allowance::for_growth(self.voters * coming + growth) <= self.allowance
+    }
+
     /// Checks that the disks have room for a result of `size` bytes for the oldest call of `key`.
-    /// It causes `growth`, and the results that are not yet applied cause `coming`.
+    /// It causes `growth`, and `coming` is as in [`fits_on_disks`](Self::fits_on_disks).
     pub(super) fn check_disk_space(
         &self,
         key: &str,
@@ -99,12 +106,12 @@ impl Shard<'_> {
         growth: usize,
         coming: usize,
     ) -> Result<(), Claim> {
-        let needed = match growth {
-            1.. => Allowance::for_growth(coming + growth),
-            0 if size > SMALL && !self.is_short_lately => Allowance::Overwrites,
-            0 => Allowance::Deletes,
+        let fits = match growth {
+            1.. => self.fits_on_disks(coming, growth),
+            0 if size > SMALL && !self.is_short_lately => self.allowance >= Allowance::Overwrites,
+            0 => self.allowance >= Allowance::Deletes,
         };
-        if needed <= self.allowance {
+        if fits {
             return Ok(());
         }
         // The allowance falls only as results reach the disks, so a burst could overrun the reserve.
