@@ -153,7 +153,7 @@ impl Judge {
             links: Vec::new(),
             handles: vec![Handles::default(); hosts],
             clients: BTreeMap::new(),
-            recovery: Recovery::new(plan, AFTERMATH).opening_within(DIAL),
+            recovery: Recovery::new(plan, AFTERMATH),
             losses: BTreeMap::new(),
             members: Members::new(hosts),
             unchecked: Vec::new(),
