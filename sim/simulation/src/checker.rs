@@ -65,8 +65,8 @@ pub struct Checker<P: Protocol> {
     was_liveness_checked: bool,
     /// What had been answered when the servers had to have recovered.
     at_recovery: Option<Answers>,
-    /// The links that have carried an operation since then, each with its server and the first step.
-    asked: BTreeMap<u64, (Host, u64)>,
+    /// The clients that have sent an operation since then and still wait, each with its first step.
+    asked: BTreeMap<Client, u64>,
     /// The state in which the properties of [`Simulation::always`] were last checked.
     checked: Option<Version>,
     /// The step of the latest input or output of any server, which a report marks as the cause of a
@@ -251,18 +251,17 @@ impl<P: Protocol> Checker<P> {
         if !self.demands.complete_operations || self.at_recovery.is_some_and(has_served) {
             return Ok(());
         }
-        // A client that has gone does not see whether its operation completes.
-        self.asked.retain(|link, _| self.unanswered.is_open(*link));
-        let hosts: BTreeSet<_> = self.asked.values().map(|(host, _)| host).collect();
+        let hosts: BTreeSet<_> = self.asked.keys().map(|client| client.host).collect();
         let were_all_asked = self.at_recovery.is_some() && hosts.len() == running;
         let is_weakened = running < self.serves_with.into() || self.has_lost_disk;
         let excuse = self.recovery.why_not_due(now).or(excuse);
         let excuse = excuse.or((!were_all_asked).then_some(NOT_ASKED));
         let Some(cause) = excuse.or(is_weakened.then_some(WEAKENED)) else {
-            let steps = self.asked.values().map(|(_, step)| *step);
+            let steps = self.asked.values().copied();
             return Violation::unless(false, AVAILABILITY, steps, || {
-                "every server was sent an operation after the recovery time, and none completed. \
-                 If the servers may refuse everything, set `completes_operations(false)`"
+                "every server was sent an operation after the recovery time, and the model saw none \
+                 complete. Look for a stall or a timeout that is too short. If the servers may \
+                 rightly refuse everything, set `completes_operations(false)`"
                     .into()
             });
         };
@@ -320,17 +319,29 @@ impl<P: Protocol> Checker<P> {
         } else if self.at_recovery.is_none() {
             self.at_recovery = Some(self.answers());
         }
+        // A client that leaves does not see whether its operation completes.
+        if let Event::ClientClosed { client, .. }
+        | Event::Change {
+            change: &Change::Finish(client),
+        } = *event
+        {
+            self.asked.remove(&client);
+        }
         let must_serve = self.must_serve(context, event).is_some();
         self.unanswered.observe(now, must_serve, event);
     }
 
-    /// Returns the server to which a client sends, if that server must answer.
-    fn must_serve<E>(&self, context: &Context<'_, Node<P>>, event: &Event<'_, E>) -> Option<Host> {
+    /// Returns the client that sends, if its server must answer.
+    fn must_serve<E>(
+        &self,
+        context: &Context<'_, Node<P>>,
+        event: &Event<'_, E>,
+    ) -> Option<Client> {
         let Event::ClientSent { client, link, .. } = *event else {
             return None;
         };
         let is_reached = self.unanswered.is_open(link) && context.machine(client.host).is_some();
-        (is_reached && self.at_recovery.is_some()).then_some(client.host)
+        (is_reached && self.at_recovery.is_some()).then_some(client)
     }
 }
 
@@ -368,16 +379,15 @@ impl<P: Protocol> Observer<Node<P>> for Checker<P> {
             return checks.try_for_each(|check| check.check_so_far(context));
         }
         self.check_exit(context.step, event)?;
-        let server = self.must_serve(context, event);
-        let before = server.map(|host| (host, self.answers().requested));
+        let sender = self.must_serve(context, event);
+        let before = sender.map(|client| (client, self.answers().requested));
         for check in &mut self.checks {
             check.observe(context, event)?;
         }
-        if let Some((host, requested)) = before
-            && let Event::ClientSent { link, .. } = *event
+        if let Some((client, requested)) = before
             && self.answers().requested > requested
         {
-            self.asked.entry(link).or_insert((host, context.step));
+            self.asked.entry(client).or_insert(context.step);
         }
         self.lines.observe(context, event)?;
         if let Event::Ended { who, .. } = event {

@@ -31,7 +31,7 @@ pub use property::*;
 
 use super::{Chat, Setup, cases};
 use chatroom_chat::{ChatEvent, NodeEvent, Options};
-use chatroom_core::{DIAL, Limits, MASTERS};
+use chatroom_core::{Limits, MASTERS};
 use chatroom_machine::{Conn, Duration, Instant};
 use chatroom_sim::names::{Client, Host, Incarnation};
 use chatroom_sim::observer::{Context, Ending, Event, Observer, Violation};
