@@ -49,7 +49,7 @@
 //!
 //! Checking linearizability is NP-complete, so the search has a budget. The budget counts steps
 //! instead of time, which makes the verdict the same on every computer. A history that exceeds the
-//! budget is *undecided*: it neither passes nor fails, and is counted as [`UNDECIDED`].
+//! budget is *undecided*: it is counted as [`UNDECIDED`], and a sweep with many of those fails.
 //!
 //! Registers are fast to check, especially if every write has a unique value. The checker runs the
 //! model to find out which operations are reads and which overwrite the state. Replies may carry
@@ -70,8 +70,7 @@ pub use observer::{Linearizability, Reply, Request};
 
 use std::hash::Hash;
 
-/// The name of the [counter](crate::sometimes::Sometimes) of undecided histories. The `sim`
-/// commands warn if the count is not zero.
+/// The name of the [counter](crate::sometimes::Sometimes) of undecided histories.
 pub const UNDECIDED: &str = "undecided: the search for a linearization exceeded its budget";
 
 /// A sequential specification: the state of one object, and what each operation does to it.
