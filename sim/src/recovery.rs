@@ -190,6 +190,13 @@ impl Recovery {
         self
     }
 
+    /// Returns the excuse if [no link can open](Self::opening_within). Every server is then cut off
+    /// from the others, although [`faults`](Self::faults) lists nothing.
+    #[must_use]
+    pub fn why_no_links(&self) -> Option<Cause> {
+        (!self.can_open_links).then_some(NO_LINKS)
+    }
+
     /// Takes note of an event. Call this for every event of the run, in order.
     pub fn observe<E>(&mut self, now: Instant, event: &Event<'_, E>) {
         self.struck.clear();

@@ -4,7 +4,7 @@
 use crate::causes::{BEYOND_CRASHES, STATE_LOST};
 use crate::kv::{Call, Operation, check_key};
 use chatroom_chain::{Broken, Chain, ChainEvent, Update};
-use chatroom_core::{Node, NodeEvent};
+use chatroom_core::{DIAL, Node, NodeEvent};
 use chatroom_machine::{Duration, Instant};
 use chatroom_sim::lines::LineObserver;
 use chatroom_sim::names::{Client, Host};
@@ -123,6 +123,7 @@ impl Judge {
             crashes_only: true,
             recovery: Recovery::new(plan, REPAIR)
                 .answering_within(ANSWER)
+                .opening_within(DIAL)
                 .needing(1),
             stays_broken: None,
             replicas: BTreeMap::new(),
@@ -298,14 +299,15 @@ impl Judge {
             self.stays_broken.get_or_insert(BEYOND_CRASHES);
         }
         let is_tolerated = |fault| matches!(fault, &Change::Stop(_) | &Change::StopReading(..));
-        if faults.iter().all(is_tolerated) {
+        let fault = (!faults.iter().all(is_tolerated)).then_some(BEYOND_CRASHES);
+        let Some(cause) = self.recovery.why_no_links().or(fault) else {
             return Ok(());
-        }
+        };
         // The fault explains no reply that came before it.
         self.check_replies(now)?;
         self.crashes_only = false;
         for property in [PROPAGATION, ACKNOWLEDGED, LINEARIZABLE, ONE_CHAIN] {
-            self.sometimes.waive(property, BEYOND_CRASHES, now);
+            self.sometimes.waive(property, cause, now);
         }
         Ok(())
     }

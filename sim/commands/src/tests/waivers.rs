@@ -6,6 +6,7 @@ use super::{Setup, assert_none};
 use chatroom_agents::{Agent, AgentType, Composition, Turn};
 use chatroom_machine::Duration;
 use chatroom_paxos::{KeyValue, Paxos};
+use chatroom_sim::generate::Profile;
 use chatroom_sim::linearizability::{Linearizability, Model, Reply, Request};
 use chatroom_sim::subject::{AnySubject, sweep_seed};
 use chatroom_sim::sweep::Verdict;
@@ -117,6 +118,10 @@ const WAIVERS: &[(&str, Reached)] = &[
     (
         "servers that progress may depend on were down",
         Run(chain, "at 9 kill 0 fin\nat 9 kill 1 fin\nat 9 kill 2 fin"),
+    ),
+    (
+        "some server was sent no operation after the recovery time",
+        Run(simulation, "note saved-for availability"),
     ),
     (
         "the agent did not exist, or was removed",
@@ -290,6 +295,26 @@ fn every_waiver_is_reached() {
         missed.map(|(cause, _)| (*cause).to_owned()),
         "Nothing reaches these waivers. Save a plan that does, or remove the waiver.",
     );
+}
+
+#[test]
+fn links_that_cannot_open_are_blamed_on_no_protocol() {
+    for protocol in [
+        "--protocol=chain",
+        "--commit=paxos",
+        "--protocol=kv",
+        "--protocol=agents",
+    ] {
+        let setup = Setup::new(&[protocol]);
+        let subject = setup.servers.subject().unwrap();
+        for seed in 0..3 {
+            let mut plan = subject.plan(seed, Profile::Calm);
+            plan.notes.remove("times");
+            plan.net.latency = Duration::from_millis(220);
+            let violation = subject.verdict(&plan).unwrap().violation;
+            assert_eq!(violation, None, "{protocol}, seed {seed}");
+        }
+    }
 }
 
 #[test]

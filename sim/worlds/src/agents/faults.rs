@@ -217,7 +217,8 @@ impl Faults {
             .chain(&self.refusals)
             .any(|fault| concerns_group(&fault))
             || cuts.any(|(ends, _)| !self.has_detour(*ends, during));
-        is_faulty.then_some(RECENT_FAULT)
+        let fault = is_faulty.then_some(RECENT_FAULT);
+        self.recovery.why_no_links().or(fault)
     }
 
     /// Returns whether other links connected two servers throughout an interval. Servers may choose
