@@ -87,7 +87,7 @@ pub struct Fault {
     /// When it ended, or `None` while it lasts.
     pub ended: Option<Instant>,
     /// Whether a server could notice it at some time.
-    has_struck: bool,
+    pub has_struck: bool,
     is_tolerated: bool,
 }
 
@@ -247,6 +247,16 @@ impl Recovery {
         }
         let effect = self.hosts.effect(&change);
         if effect == Effect::None {
+            // The link of a dead server may still carry the news of its death, which this destroys.
+            if matches!(change, Change::Reset(_) | Change::HalfOpen(_)) {
+                self.past.push(Fault {
+                    change,
+                    began: now,
+                    ended: Some(now),
+                    has_struck: false,
+                    is_tolerated: false,
+                });
+            }
             return;
         }
         let is_lasting = effect == Effect::Lasting;

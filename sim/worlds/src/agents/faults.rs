@@ -134,6 +134,7 @@ impl Faults {
                     self.drift = self.drift.max(ppm.unsigned_abs().into());
                     continue;
                 }
+                Change::Reset(_) | Change::HalfOpen(_) if !fault.has_struck => continue,
                 Change::Jump(_, by) => self.jumps.push((start, by)),
                 Change::Disk(_, Full(_) | Hang(_) | Slow(_)) => {}
                 // The other faults of disks matter only if they cause an outage.

@@ -184,6 +184,18 @@ mod tests {
     }
 
     #[test]
+    fn loss_may_hide_a_death_from_a_paused_server() {
+        let changes = [
+            (1000, "pause 1"),
+            (1800, "kill 0 fin"),
+            (2000, "half-open 1>0"),
+            (2000, "start 0"),
+            (2500, "resume 1"),
+        ];
+        assert!(faulty_pairs(&changes).contains(&(0, 1, 3500)));
+    }
+
+    #[test]
     fn loss_affects_only_its_two_hosts() {
         let now = Instant::from_micros(100);
         let mut checker = Judge::new(&Plan::new(0, 3, now), Setup::default());
