@@ -1,7 +1,7 @@
 //! The history that `watch COUNT` replays in the totally ordered chat after snapshots, also in
 //! grids with the last release.
 
-use super::durable;
+use super::{Group, durable};
 use crate::server::{Server, Signal, last_release, master_port, program, serve, until};
 
 fn wait_for_texts(server: &Server, texts: &[String]) {
@@ -22,6 +22,28 @@ fn check_past(server: &Server, texts: &[String]) {
 
 #[test]
 fn past_texts_survive_restarts_and_transfers_of_snapshots() {
+    restart_and_transfer(',');
+}
+
+/// A comma in a message would switch the log to rules that the last release lacks.
+#[test]
+fn the_last_release_takes_over_a_chat_without_commas() {
+    let Some(binary) = last_release() else { return };
+    let (mut group, texts) = restart_and_transfer(';');
+    // The last release reads these files, and takes a snapshot from this one. The files come first,
+    // because they count as an older copy once the server has run on another disk.
+    group.kill(1);
+    for folder in ["", "empty"] {
+        let state = group.folder.join(folder);
+        let options = format!("--order total --state {}", state.display());
+        let command = program(binary, &serve(group.host, 1, 3, &options));
+        let mut old = Server::spawn(command, group.host, master_port(1));
+        wait_for_texts(&old, &texts);
+        old.end(Signal::KILL);
+    }
+}
+
+fn restart_and_transfer(mark: char) -> (Group, Vec<String>) {
     let mut group = durable("--order total");
     group[0].master().send("broadcast first");
     (0..3).for_each(|id| group.wait_for(id, "get", "messages first"));
@@ -30,7 +52,7 @@ fn past_texts_survive_restarts_and_transfers_of_snapshots() {
     let mut texts = vec!["first".to_owned()];
     // A snapshot is due after 4 MiB.
     for number in 0..80 {
-        let text = format!("{number},\u{e4}{}", "x".repeat(60_000));
+        let text = format!("{number}{mark}\u{e4}{}", "x".repeat(60_000));
         master.send(&format!("broadcast {text}"));
         texts.push(text);
     }
@@ -44,17 +66,5 @@ fn past_texts_survive_restarts_and_transfers_of_snapshots() {
     (0..2).for_each(|id| group.kill(id));
     (0..3).for_each(|id| group.start(id));
     (0..3).for_each(|id| check_past(&group[id], &texts));
-
-    // The last release reads these files, and takes a snapshot from this one. The files come first,
-    // because they count as an older copy once the server has run on another disk.
-    let Some(binary) = last_release() else { return };
-    group.kill(1);
-    for folder in ["", "empty"] {
-        let state = group.folder.join(folder);
-        let options = format!("--order total --state {}", state.display());
-        let command = program(binary, &serve(group.host, 1, 3, &options));
-        let mut old = Server::spawn(command, group.host, master_port(1));
-        wait_for_texts(&old, &texts);
-        old.end(Signal::KILL);
-    }
+    (group, texts)
 }
