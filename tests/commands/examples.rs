@@ -219,7 +219,10 @@ fn counter_says(arguments: &str) -> String {
 #[test]
 fn a_failing_sweep_prints_its_coverage_last_and_only_on_request() {
     let folder = folder();
-    let sweep = format!("sim sweep --no-timer --failures {}", folder.display());
+    let sweep = format!(
+        "sim sweep --no-timer --seeds 20 --keep-going --failures {}",
+        folder.display()
+    );
     let plain = counter_says(&sweep);
     assert!(!plain.contains("liveness checked"), "{plain}");
     let said = counter_says(&format!("{sweep} --coverage"));
