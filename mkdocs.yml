@@ -30,7 +30,7 @@ plugins:
   - mkdocstrings:
       handlers:
         python:
-          paths: [cli/python]
+          paths: [python]
           options:
             docstring_style: null
             extensions: [tools/site/client_methods.py]

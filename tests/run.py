@@ -78,7 +78,7 @@ def main() -> int:
     if options.no_run:
         return 0
     # The tests start hundreds of interpreters. With PYTHONDONTWRITEBYTECODE, each would compile these again.
-    for package in ("cli/python/chatroom", "lab"):
+    for package in ("python/chatroom", "lab"):
         compileall.compile_dir(ROOT / package, quiet=2)
     to_build = processor_time()
 

@@ -8,7 +8,7 @@ import sys
 import tempfile
 import unittest
 
-sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "tools/kit"))
+sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "tests/support/kit"))
 
 from driver import TIMEOUT, Browser
 from kit import Servers

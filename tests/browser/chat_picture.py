@@ -9,7 +9,7 @@ import sys
 import time
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
-sys.path.insert(0, str(ROOT / "tools/kit"))
+sys.path.insert(0, str(ROOT / "tests/support/kit"))
 from driver import Browser  # noqa: E402
 from kit import PROGRAM, Servers  # noqa: E402
 

@@ -19,7 +19,7 @@ import urllib.error
 import urllib.parse
 import urllib.request
 
-sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "tools/kit"))
+sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "tests/support/kit"))
 
 from driver import TIMEOUT, Browser
 from kit import Servers, until
@@ -480,7 +480,7 @@ class Foreign(unittest.TestCase):
         folder = tempfile.TemporaryDirectory()
         self.addCleanup(folder.cleanup)
         root = pathlib.Path(folder.name)
-        (root / "server.py").symlink_to(pathlib.Path(__file__).resolve().parents[1] / "foreign/foreign.py")
+        (root / "server.py").symlink_to(pathlib.Path(__file__).resolve().parents[1] / "support/foreign/foreign.py")
         for name, line in [("build", "touch built"), (
                 "process", 'test -e built && echo "server $1 begins" && (setsid sleep 600 &) && python3 server.py "$@"')]:
             (root / name).write_text("#!/bin/sh\n%s\n" % line)

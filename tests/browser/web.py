@@ -13,7 +13,7 @@ import sys
 import threading
 import unittest
 
-sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "tools/kit"))
+sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "tests/support/kit"))
 
 from driver import Browser
 from kit import HOSTS, LINKS, Servers, until

@@ -390,15 +390,15 @@ const PRINTING: [&str; 11] = [
     "sim explore --servers 2 --messages 1 --crashes 0",
     "sim script tests/message.input",
     "sim script --print tests/message.input",
-    "sim replay sim/classic/tests/plans/finished-and-left.plan",
-    "sim trace sim/classic/tests/plans/finished-and-left.plan",
-    "sim replay sim/classic/tests/plans/torn-line-explored.plan",
-    "sim trace sim/classic/tests/plans/torn-line-explored.plan",
+    "sim replay protocols/checkers/replication/tests/plans/finished-and-left.plan",
+    "sim trace protocols/checkers/replication/tests/plans/finished-and-left.plan",
+    "sim replay protocols/checkers/replication/tests/plans/torn-line-explored.plan",
+    "sim trace protocols/checkers/replication/tests/plans/torn-line-explored.plan",
 ];
 
 #[test]
 fn explorer_paths_can_be_replayed_and_drawn() {
-    const PLAN: &str = "sim/classic/tests/plans/torn-line-explored.plan";
+    const PLAN: &str = "protocols/checkers/replication/tests/plans/torn-line-explored.plan";
     let replay = run(&format!("sim replay {PLAN}"));
     assert_eq!(
         text(&replay.stdout),

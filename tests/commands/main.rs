@@ -1,6 +1,6 @@
 //! The subcommands and the examples, run as a user would run them.
 
-#[path = "../server/mod.rs"]
+#[path = "../support/server/mod.rs"]
 mod server;
 
 mod cli;

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import tomllib
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tools/kit"))
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests/support/kit"))
 
 from kit import ROOT, until
 

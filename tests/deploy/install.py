@@ -78,7 +78,7 @@ class Installation(unittest.TestCase):
         # Servers that others wrote: one that works, and one that ends at once.
         for name in ("ann", "bob"):
             (self.work / name).mkdir()
-        shutil.copy(ROOT / "tests/foreign/foreign.py", self.work / "ann/process")
+        shutil.copy(ROOT / "tests/support/foreign/foreign.py", self.work / "ann/process")
         (self.work / "bob/process").write_text("#!/bin/sh\n")
         (self.work / "bob/process").chmod(0o755)
         said = self.run_alone("chatroom", "grade", "--submission", "ann", "--submission", "bob", "--reference",

@@ -174,7 +174,7 @@ class Confinement(unittest.TestCase):
         # The checkout, and this interpreter, may be out of another user's reach.
         cls.home = app.folder
         cls.program = shutil.copy(program(), cls.home) if cls.user else program()
-        shutil.copytree(Path(__file__).parents[2] / "cli/python/chatroom", cls.home / "python/chatroom")
+        shutil.copytree(Path(__file__).parents[2] / "python/chatroom", cls.home / "python/chatroom")
         cls.home.chmod(0o755)
         cls.path = os.defpath if cls.user else f"{Path(sys.executable).parent}:{os.defpath}"
         # A confined worker can't keep what it compiles.

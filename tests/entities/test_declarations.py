@@ -47,7 +47,7 @@ class Project(unittest.TestCase):
                 Path(folder, name).parent.mkdir(parents=True, exist_ok=True)
                 Path(folder, name).write_text(textwrap.dedent(source))
                 Path(folder, name).chmod(0o755)
-            environment = dict(ENVIRONMENT, PYTHONPATH=str(ROOT / "cli/python"))
+            environment = dict(ENVIRONMENT, PYTHONPATH=str(ROOT / "python"))
             environment["PATH"] = os.pathsep.join([str(program().parent), *os.get_exec_path()])
             done = subprocess.run(command, cwd=folder, env=environment, stdout=subprocess.PIPE,
                                   stderr=subprocess.STDOUT, text=True, timeout=TIMEOUT, check=False)

@@ -46,7 +46,7 @@ class Worker:
         for name, source in files.items():
             Path(folder.name, name).parent.mkdir(parents=True, exist_ok=True)
             Path(folder.name, name).write_text(textwrap.dedent(source))
-        search = [ROOT / "cli/python", *(Path(folder.name, name) for name in path)]
+        search = [ROOT / "python", *(Path(folder.name, name) for name in path)]
         ours, theirs = socket.socketpair()
         with ours, theirs:
             ours.settimeout(TIMEOUT)

@@ -45,7 +45,7 @@ class Worker:
                 [sys.executable, "-m", "chatroom._worker", "app.py"],
                 cwd=folder.name, stdin=theirs, stderr=subprocess.PIPE, text=True,
                 env=dict(os.environ, CHATROOM_WORKER="test", CHATROOM_WORKER_PROTOCOL="2",
-                         PYTHONPATH=str(ROOT / "cli/python")))
+                         PYTHONPATH=str(ROOT / "python")))
         test.addCleanup(self.close)
         self.manifest, self.hello = self.lines.readline(), self.lines.readline()
 

@@ -43,7 +43,7 @@ class Command(unittest.TestCase):
         self.folder, self.temporary = Path(top.name, "work"), Path(top.name, "temporary")
         self.folder.mkdir()
         self.temporary.mkdir()
-        self.environment = dict(ENVIRONMENT, TMPDIR=str(self.temporary), PYTHONPATH=str(ROOT / "cli/python"),
+        self.environment = dict(ENVIRONMENT, TMPDIR=str(self.temporary), PYTHONPATH=str(ROOT / "python"),
                                 PATH=os.pathsep.join([str(program().parent), *os.get_exec_path()]))
         self.environment.pop("COLUMNS", None)
 

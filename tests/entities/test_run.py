@@ -235,7 +235,7 @@ class Reloads(Case):
         until(lambda: not is_running(spawned), "the worker's child has ended")
 
     def test_a_crashed_worker_is_replaced_although_the_code_on_disk_is_broken(self):
-        script = f'#!/bin/sh\nPYTHONPATH={ROOT}/cli/python exec {sys.executable} -m chatroom._worker app.py\n'
+        script = f'#!/bin/sh\nPYTHONPATH={ROOT}/python exec {sys.executable} -m chatroom._worker app.py\n'
         for name in ["app.py", "executable"]:
             with self.subTest(name):
                 app = self.app = App(self, CODE, start=False)

@@ -73,7 +73,7 @@ class Sessions(unittest.TestCase):
         (self.folder / file).write_text(source)
 
     def simulate(self, *options, status):
-        environment = dict(ENVIRONMENT, COLUMNS="1000", PYTHONPATH=os.fspath(ROOT / "cli/python"))
+        environment = dict(ENVIRONMENT, COLUMNS="1000", PYTHONPATH=os.fspath(ROOT / "python"))
         # Few of the workloads redeem a voucher.
         options += ("--accept=handler-never-succeeds",)
         done = subprocess.run([program(), "test", "shop.py", *options], cwd=self.folder, env=environment, text=True,

@@ -35,7 +35,7 @@ class Example:
         self.file.write_text(source.replace(old, new))
 
     def run(self, *command, status):
-        environment = dict(ENVIRONMENT, PYTHONPATH=str(ROOT / "cli/python"))
+        environment = dict(ENVIRONMENT, PYTHONPATH=str(ROOT / "python"))
         environment["PATH"] = os.pathsep.join([str(program().parent), *os.get_exec_path()])
         done = subprocess.run(command, cwd=self.folder, env=environment, stdout=subprocess.PIPE,
                               stderr=subprocess.STDOUT, text=True, timeout=5 * TIMEOUT, check=False)

@@ -196,7 +196,7 @@ class Warnings(unittest.TestCase):
         said = self.run_test(LAMP, "--accept=unheard-of", status=2)
         names = re.findall("[a-z-]+", said.partition("these names:")[2].partition("\n")[0])
         for folder, files, pattern in [
-            ("cli/python/chatroom", "*.py", r'(?:NamedWarning|warn)\("([a-z-]+)"'),
+            ("python/chatroom", "*.py", r'(?:NamedWarning|warn)\("([a-z-]+)"'),
             ("cli/entity/src", "*.rs", r' \[([a-z]+-[a-z-]+):\S+\]"'),
         ]:
             used = {name for file in (ROOT / folder).rglob(files) for name in re.findall(pattern, file.read_text())}

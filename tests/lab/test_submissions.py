@@ -21,7 +21,7 @@ from bench import Bench, ROOT
 
 from chatroom_lab import master_commands, master_errors, master_waits, reports, sandbox
 
-FOREIGN = os.path.join(ROOT, "tests", "foreign", "foreign.py")
+FOREIGN = os.path.join(ROOT, "tests", "support", "foreign", "foreign.py")
 
 
 # A sandbox that fails for one submission.

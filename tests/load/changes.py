@@ -19,7 +19,7 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tools/kit"))
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests/support/kit"))
 
 from kit import PROGRAM, Servers, until
 

@@ -14,7 +14,7 @@ import sys
 import time
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tools/kit"))
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests/support/kit"))
 
 from kit import PROGRAM, TIMEOUT, Master, Servers, until
 

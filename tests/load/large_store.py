@@ -17,7 +17,7 @@ import time
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-sys.path[:0] = [str(ROOT / "tools/kit"), str(ROOT / "cli/python")]
+sys.path[:0] = [str(ROOT / "tests/support/kit"), str(ROOT / "python")]
 
 from kit import MASTERS, PROGRAM, Servers
 

@@ -21,7 +21,7 @@ import sys
 import time
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
-sys.path[:0] = [str(ROOT / "tests/browser"), str(ROOT / "tools/kit")]
+sys.path[:0] = [str(ROOT / "tests/browser"), str(ROOT / "tests/support/kit")]
 from driver import Browser  # noqa: E402
 from kit import HOSTS, Servers, until  # noqa: E402
 

@@ -117,7 +117,7 @@ def run_session(page):
                 command = RUN_PACKAGE.sub("../chatroom/target/debug/", command)
                 script += [command, "echo '%s'" % MARK]
     environment = dict(os.environ, CARGO_TARGET_DIR=os.path.join(ROOT, "target/outside"), CARGO_TERM_COLOR="never",
-                       PYTHONPATH=os.path.join(ROOT, "cli/python"),
+                       PYTHONPATH=os.path.join(ROOT, "python"),
                        XDG_CONFIG_DIRS=os.path.join(ROOT, "tests/support/settings"))
     try:
         done = subprocess.run(["bash", "-c", "\n".join(script)], stdout=subprocess.PIPE, stderr=subprocess.STDOUT,

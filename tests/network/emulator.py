@@ -18,7 +18,7 @@ import threading
 import time
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tools/kit"))
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests/support/kit"))
 
 from kit import MASTERS, Master, Servers, connect
 

@@ -1,6 +1,6 @@
 //! What operators rely on: grid files, TLS, logs, metrics and readiness.
 
-#[path = "../server/mod.rs"]
+#[path = "../support/server/mod.rs"]
 mod server;
 
 mod grid;

@@ -5,7 +5,7 @@
 mod agents;
 mod entities;
 mod samples;
-#[path = "../server/mod.rs"]
+#[path = "../support/server/mod.rs"]
 mod server;
 mod steps;
 

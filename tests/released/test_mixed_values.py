@@ -16,14 +16,14 @@ if not importlib.util.find_spec("pydantic"):
     raise unittest.SkipTest("pydantic is not installed")
 
 SEEDS = os.environ.get("VALUE_SEEDS", "300")
-OURS = str(ROOT / "cli/python")
+OURS = str(ROOT / "python")
 
 
 def turn(package_path, options, outcomes=()):
     """Returns what a package stores for each seed, or else what it reads of the states in `outcomes`."""
     command = [sys.executable, "-B", "-W", "ignore", Path(__file__).with_name("mixed_values.py"), SEEDS, *options]
     states = json.dumps([outcome["state"] for outcome in outcomes]).encode()
-    path = os.pathsep.join([package_path, str(ROOT / "cli/python/tests")])
+    path = os.pathsep.join([package_path, str(ROOT / "python/tests")])
     return json.loads(subprocess.check_output(command, input=states, env={**os.environ, "PYTHONPATH": path}))
 
 

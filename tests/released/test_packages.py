@@ -89,7 +89,7 @@ class TestOldPackage(unittest.TestCase):
 
 class TestOldServers(TestOldPackage):
     def setUp(self):
-        self.program, self.path = released_program(), str(ROOT / "cli/python")
+        self.program, self.path = released_program(), str(ROOT / "python")
 
 
 class TestOldProgram(unittest.TestCase):

@@ -17,8 +17,8 @@ from .cargo import BENCHMARKS, EXAMPLES, PROGRAM, ROOT, TEST, Build, Target, com
 from .execution import Job
 
 # Suites on real servers and real time. So are all others in tests/, except those in `SMOKE`.
-ON_SERVERS = ["runtime-*/suite", "runtime-std/threads", "cli/python/addresses", "cli/python/servers",
-                 "cli/python/signals"]
+ON_SERVERS = ["runtime-*/suite", "runtime-std/threads", "python/addresses", "python/servers",
+                 "python/signals"]
 LAB_CASES = ["message", "ten_broadcasts", "non_ascii", "late_joiner", "crash_detected", "restart_empty_log"]
 # These run by default, with arguments that select a part of them.
 SMOKE = {
@@ -43,8 +43,8 @@ GATE = ["conformance", "network", "runtime-*", "services/*", "store/backup", "en
 # These programs combine unrelated modules to shorten the build. Each module is a suite, such as operations/tls.
 COMBINED = ["commands", "hostile", "operations", "services"]
 # The packages that `--core` tests, by their folders. It also runs the chat lab's scripts.
-CORE = ["machine", "core", "protocols/chat", "driver", "driver/storage", "runtime-std", "runtime-smol", "sim",
-        "sim/simulation", "sim/chat/world", "sim/classic", "sim/process"]
+CORE = ["core/machine", "core", "protocols/chat", "driver", "driver/storage", "runtime-std", "runtime-smol", "sim",
+        "sim/simulation", "protocols/checkers/chat", "protocols/checkers/replication", "sim/process"]
 # The suites that run examples, and the package that has those.
 RUN_EXAMPLES = {
     **dict.fromkeys(["commands/embedding", "commands/examples", "commands/raft", "commands/what_if"], "chatroom"),
@@ -53,10 +53,10 @@ RUN_EXAMPLES = {
     "store/conformance": "chatroom-client",
 }
 # The suites in Python that never run the program.
-WITHOUT_PROGRAM = ["runner/*", "cli/python/dialogues", "cli/python/entity_*", "deploy/backups", "manual/static"]
+WITHOUT_PROGRAM = ["runner/*", "python/dialogues", "python/entity_*", "deploy/backups", "manual/static"]
 # The suites that take longest begin first.
-SLOWEST = ["conformance", "sim/classic/suite", "sim/worlds/suite", "sim/commands/*", "network", "documentation",
-           "released", "cli/python/*", "entities/*"]
+SLOWEST = ["conformance", "protocols/checkers/replication/suite", "protocols/checkers/agents/suite", "cli/sim/*", "network", "documentation",
+           "released", "python/*", "entities/*"]
 # Only pytest runs these, since they need the release build.
 LAB_TOOLS = ROOT / "tests/lab"
 PROCESSORS = os.cpu_count() or 1
@@ -182,8 +182,8 @@ def find_suites(targets: list[Target]) -> list[Suite]:
     """Returns all suites, in the order in which they should begin."""
     suites = [suite for target in targets for suite in rust_suites(target)]
     suites += [Documentation("documentation", ROOT, True), lab_suite("std"), lab_suite("smol")]
-    for path in sorted(ROOT.glob("cli/python/tests/**/test_*.py")):
-        suites.append(python_suite(path, "cli/python"))
+    for path in sorted(ROOT.glob("python/tests/**/test_*.py")):
+        suites.append(python_suite(path, "python"))
     for path in sorted(ROOT.glob("tests/**/test_*.py")):
         # What releases have stored includes their users' tests.
         if path.parent != LAB_TOOLS and ROOT / "tests/released" not in path.parent.parents:

@@ -46,7 +46,8 @@ class Layers(unittest.TestCase):
         self.assertEqual(built_for("chat-world", "normal,build,dev")[0], SIMULATION | {"chat", "chat-world"})
 
     def test_the_classic_worlds_and_their_tests_need_no_agents(self):
-        self.assertEqual(built_for("classic-worlds", "normal,build,dev")[0], SIMULATION - {"simulation"} | CLASSIC)
+        self.assertEqual(built_for("classic-worlds", "normal,build,dev")[0],
+                         SIMULATION - {"simulation"} | CLASSIC | {"driver", "process"})
 
     def test_the_tests_of_the_core_need_no_agents_and_no_command_line(self):
         chosen = suites.core(suites.find_suites(cargo.test_targets()))
@@ -60,4 +61,4 @@ class Layers(unittest.TestCase):
         whole = tree(*others)
         differing = {line for line in tree(*cargo.select([])) - whole if not line.startswith(cargo.FEATURES)}
         expected = {line for line in whole for other in differing if line.split()[:2] == other.split()[:2]}
-        self.assertEqual(differing, expected, "tools/features/Cargo.toml must enable the features of the second set")
+        self.assertEqual(differing, expected, "tests/support/features/Cargo.toml must enable the features of the second set")

@@ -1,6 +1,6 @@
 //! The replicated services and their error codes, on real servers.
 
-#[path = "../server/mod.rs"]
+#[path = "../support/server/mod.rs"]
 mod server;
 
 mod chain;

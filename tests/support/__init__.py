@@ -1,6 +1,6 @@
 """What the Python tests share. It needs only the standard library.
 
-This module finds the built programs, and re-exports the parts of tools/kit that tests use. `clients`, `entities` and
+This module finds the built programs, and re-exports the parts of tests/support/kit that tests use. `clients`, `entities` and
 `releases` have the fixtures for their subjects.
 """
 

@@ -6,7 +6,7 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "kit"))
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests/support/kit"))
 
 from kit import ENVIRONMENT, MASTERS, PROGRAM, Master, connect
 

@@ -154,7 +154,7 @@ def parse_arguments() -> tuple[argparse.Namespace, list[Bug]]:
     add = parser.add_argument
     add("names", metavar="BUG", nargs="*", help="measure only these bugs")
     add("--program", type=Path, default=ROOT / "target/release/chatroom", help="a program with `sim sweep --broken`")
-    add("--table", type=Path, default=ROOT / "sim/commands/src/findings.txt", help="the list of its bugs")
+    add("--table", type=Path, default=ROOT / "cli/sim/src/findings.txt", help="the list of its bugs")
     add("--first", type=int, default=random.randrange(10**9), help="the first seed (default: random)")
     add("--limit", type=positive, default=1000, help="give up on a bug after this many seeds (default: 1000)")
     add("--rounds", type=positive, default=1, help="repeat with the following seeds, and print each bug's means")

@@ -140,7 +140,7 @@ class Build:
         if not self.program.is_file():
             raise Failure(f"{self.program} is missing: run ./build")
         if self.package and not (self.package / "chatroom/__init__.py").is_file():
-            raise Failure(f"{self.package} lacks the package chatroom: expected a folder like cli/python")
+            raise Failure(f"{self.package} lacks the package chatroom: expected a folder like python/")
         if self.name and not self.package:
             probe = [sys.executable, "-Ec", "import chatroom.aio"]
             if subprocess.run(probe, cwd="/", capture_output=True, check=False).returncode == 0:

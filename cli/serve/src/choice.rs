@@ -11,7 +11,7 @@ use clap::ValueEnum;
 /// 2. the type;
 /// 3. the options of `chatroom serve` that not all protocols have;
 /// 4. the function in protocols.rs that runs a server;
-/// 5. the function in sim/commands/src/simulations.rs that returns the simulated servers.
+/// 5. the function in cli/sim/src/simulations.rs that returns the simulated servers.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! protocols {

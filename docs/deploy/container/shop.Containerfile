@@ -7,9 +7,10 @@ COPY Cargo.toml Cargo.lock build grading.py killall.sh master.py ovid process st
 COPY cli cli
 COPY core core
 COPY driver driver
+COPY examples/raft examples/raft
 COPY lab lab
-COPY machine machine
 COPY protocols protocols
+COPY python python
 COPY runtime-smol runtime-smol
 COPY runtime-std runtime-std
 COPY sim sim

@@ -1,6 +1,6 @@
-//! How tests deal with real time, which a busy machine makes unreliable. `tools/kit` includes this
+//! How tests deal with real time, which a busy machine makes unreliable. `tests/support/kit` includes this
 //! file for all other crates.
-#![allow(unreachable_pub, reason = "tools/kit exports this")]
+#![allow(unreachable_pub, reason = "tests/support/kit exports this")]
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};

@@ -12,17 +12,8 @@
 //! that waits while a process is not scheduled, and files that are full or fail to sync.
 //!
 //! [`Driven`] wraps any [`Subject`](chatroom_sim::subject::Subject). It uses the same plans and the
-//! same checker, which sees what passes between the machine and its driver.
-//!
-//! ```
-//! use chatroom_process::Driven;
-//! use chatroom_sim::generate::Profile;
-//! use chatroom_sim::subject::run_seed;
-//! use chatroom_chat_world::chat::{ChatServers, server};
-//!
-//! let judged = run_seed(&Driven::new(ChatServers::new(server)), 7, Profile::Crash);
-//! assert_eq!(judged.verdict.violation, None);
-//! ```
+//! same checker, which sees what passes between the machine and its driver. The documentation of
+//! the crate in `protocols/checkers/replication` has an example.
 #![allow(
     clippy::wildcard_enum_match_arm,
     reason = "an observer needs few of the events"

@@ -4,7 +4,7 @@
 pub(crate) mod permit;
 pub(crate) mod pump;
 pub(crate) mod raw_client;
-#[path = "../../server/mod.rs"]
+#[path = "../../support/server/mod.rs"]
 pub(crate) mod server;
 pub(crate) mod watch;
 
@@ -67,7 +67,7 @@ pub(crate) enum Kind {
     Smol,
     /// Ours, as of the last release.
     Earlier(&'static Path),
-    /// The server in `tests/foreign`, which shares no code with ours.
+    /// The server in `tests/support/foreign`, which shares no code with ours.
     Foreign,
     /// The same, but it broadcasts before its first ping.
     MsgFirst,
@@ -201,7 +201,7 @@ impl RecordedGrid {
                 let mut python = command("python3");
                 python.arg(concat!(
                     env!("CARGO_MANIFEST_DIR"),
-                    "/tests/foreign/foreign.py"
+                    "/tests/support/foreign/foreign.py"
                 ));
                 python
             }

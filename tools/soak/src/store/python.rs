@@ -22,7 +22,7 @@ impl Python {
         command
             .arg(format!("{FOLDER}/client.py"))
             .args([mode, &servers.join(","), &LIMIT.as_secs().to_string()])
-            .env("PYTHONPATH", format!("{FOLDER}/../../cli/python"))
+            .env("PYTHONPATH", format!("{FOLDER}/../../python"))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped());
         let mut child = Process::start(&mut command)?;

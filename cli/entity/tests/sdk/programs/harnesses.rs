@@ -147,7 +147,7 @@ fn facts(harness: &mut Harness<Puppet>, outcomes: Vec<Result<Value>>) -> Facts {
     facts
 }
 
-/// A process that runs cli/python/tests/replay.py. It ends with its input.
+/// A process that runs python/tests/replay.py. It ends with its input.
 pub(super) struct InPython {
     child: Child,
     output: BufReader<ChildStdout>,
@@ -159,7 +159,7 @@ pub(super) struct InPython {
 
 impl InPython {
     pub(super) fn start() -> Self {
-        let package = concat!(env!("CARGO_MANIFEST_DIR"), "/../python");
+        let package = concat!(env!("CARGO_MANIFEST_DIR"), "/../../python");
         let mut child = Command::new("python3")
             .arg(format!("{package}/tests/replay.py"))
             .env("PYTHONPATH", package)
