@@ -26,7 +26,7 @@ use chatroom_host::output::print_line;
 use chatroom_run::Program;
 use chatroom_serve::{GridFile, agents};
 use chatroom_sim::plan::{MAX_TEXT, Plan};
-use chatroom_sim_entities::{Acceptance, Backup, Counterexample, Limit};
+use chatroom_test::{Acceptance, Backup, Counterexample, Limit};
 use clap::{Args, value_parser};
 use interrupt::Interrupt;
 use old::Old;

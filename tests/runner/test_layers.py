@@ -7,7 +7,7 @@ from tests.runner import cargo, suites
 from tests.runner.cargo import ROOT
 
 SIMULATION = {"core", "machine", "sim", "simulation", "storage"}
-CLASSIC = {"chain", "chat", "chat-world", "classic-worlds", "commit", "consensus", "paxos", "replica", "store"}
+REPLICATION = {"chain", "chat", "chat-world", "replication-checker", "commit", "consensus", "paxos", "replica", "store"}
 HOST = {"core", "driver", "host", "machine", "record", "runtime-smol", "runtime-std", "storage"}
 
 
@@ -45,16 +45,16 @@ class Layers(unittest.TestCase):
     def test_the_simulation_tests_of_the_chat_build_no_other_protocol(self):
         self.assertEqual(built_for("chat-world", "normal,build,dev")[0], SIMULATION | {"chat", "chat-world"})
 
-    def test_the_classic_worlds_and_their_tests_need_no_agents(self):
-        self.assertEqual(built_for("classic-worlds", "normal,build,dev")[0],
-                         SIMULATION - {"simulation"} | CLASSIC | {"driver", "process"})
+    def test_the_replication_checkers_and_their_tests_need_no_agents(self):
+        self.assertEqual(built_for("replication-checker", "normal,build,dev")[0],
+                         SIMULATION - {"simulation"} | REPLICATION | {"driver", "process"})
 
     def test_the_tests_of_the_core_need_no_agents_and_no_command_line(self):
         chosen = suites.core(suites.find_suites(cargo.test_targets()))
         packages = {suite.target.package.removeprefix("chatroom-") for suite in chosen if suite.target}
         built = set().union(*(built_for(package, "normal,build,dev")[0] for package in packages))
         others = {"driver", "process", "runtime-smol", "runtime-std", "test-drivers"}
-        self.assertEqual(built, SIMULATION | CLASSIC | others)
+        self.assertEqual(built, SIMULATION | REPLICATION | others)
 
     def test_a_part_of_the_tests_has_the_features_of_all(self):
         others = ["--workspace", *(f"--exclude={package}" for package in [*cargo.BENCHMARKS, cargo.FEATURES])]

@@ -5,6 +5,7 @@
 
 use crate::program;
 use chatroom_agents::Composition;
+use chatroom_agents_checker::agents::AgentServers;
 use chatroom_cli::output_format::OutputFormat;
 use chatroom_cli::sim::{read_plan, report_failure};
 use chatroom_host::failure::Failure;
@@ -15,7 +16,6 @@ use chatroom_sim::plan::MAX_HOSTS;
 use chatroom_sim::subject::{AnySubject, sweep_seed};
 use chatroom_sim::sweep::{Sweep, SweepReport};
 use chatroom_sim::view::Page;
-use chatroom_worlds::agents::AgentServers;
 use std::fs;
 use std::path::Path;
 use std::process::ExitCode;

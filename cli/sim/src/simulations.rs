@@ -3,22 +3,22 @@
 //! The *explorer* is the model checker. A *driver* does the I/O for a server's logic.
 
 use crate::InjectedBug;
+use chatroom_agents_checker::agents::{self, AgentServers, WithBackups};
 use chatroom_chat_world::chat::{self, ChatServers, Explored, broken_servers, server};
-use chatroom_classic_worlds::chain::{self, ChainServers};
-use chatroom_classic_worlds::commit;
-use chatroom_classic_worlds::kv::Store;
-use chatroom_classic_worlds::kv::small_disks::WithSmallDisks;
-use chatroom_classic_worlds::paxos::{self, ChatRoom, OrderedChat, Servers, Service};
 use chatroom_host::commit_by::CommitBy;
 #[cfg(unix)]
 use chatroom_process::Driven;
+use chatroom_replication_checker::chain::{self, ChainServers};
+use chatroom_replication_checker::commit;
+use chatroom_replication_checker::kv::Store;
+use chatroom_replication_checker::kv::small_disks::WithSmallDisks;
+use chatroom_replication_checker::paxos::{self, ChatRoom, OrderedChat, Servers, Service};
 use chatroom_serve::Choice;
 use chatroom_sim::explore::AnyModel;
 use chatroom_sim::subject::AnySubject;
 #[cfg(unix)]
 use chatroom_sim::subject::erased;
-use chatroom_sim_entities::EntityServers;
-use chatroom_worlds::agents::{self, AgentServers, WithBackups};
+use chatroom_test::EntityServers;
 use clap::ValueEnum;
 use clap::builder::PossibleValue;
 use std::sync::LazyLock;

@@ -47,7 +47,7 @@
 //! - `bounded`: In such a burst, a supervisor that waits for its receipts gets only a bounded amount
 //!   of results ahead of the answers to their calls.
 //! - `disk-space`: No rewrite of files fills a disk. The scenario with
-//!   [small disks](chatroom_classic_worlds::kv::small_disks) has further properties.
+//!   [small disks](chatroom_replication_checker::kv::small_disks) has further properties.
 //! - `protocol`, `healthy`: Replies are well-formed. No replica stops, panics or fails to read a
 //!   snapshot.
 //!

@@ -5,7 +5,7 @@ use chatroom_sim::generate::Profile;
 use chatroom_sim::plan::Plan;
 use chatroom_sim::subject::{AnySubject, run_seed};
 use chatroom_sim::waiver::Waiver;
-use chatroom_sim_entities::EntityServers;
+use chatroom_test::EntityServers;
 use std::fs;
 
 const PLANS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/plans");

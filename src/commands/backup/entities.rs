@@ -5,7 +5,7 @@ use super::file::{self, Contents, Reader, invalid};
 use crate::commands::client_options::ClientOptions;
 use chatroom_agents::backup::Manifest;
 use chatroom_host::failure::Failure;
-use chatroom_sim_entities::Backup;
+use chatroom_test::Backup;
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 

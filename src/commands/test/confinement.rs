@@ -15,7 +15,7 @@ use super::coverage::Coverage;
 use super::scratch::Folder;
 use chatroom_host::failure::Failure;
 use chatroom_host::output::print_error;
-use chatroom_sim_entities::ApplicationTest;
+use chatroom_test::ApplicationTest;
 use clap::Args;
 #[cfg(all(
     target_os = "linux",

@@ -3,7 +3,7 @@
 use super::old::Old;
 use super::{HANG_AFTER, Test, is_under_simulate};
 use chatroom_host::output::{shell_path, shell_word};
-use chatroom_sim_entities::Counterexample;
+use chatroom_test::Counterexample;
 use std::path::{self, Path};
 use std::time::Duration;
 use std::{env, fs};

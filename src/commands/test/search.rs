@@ -9,7 +9,7 @@ use super::{Test, is_python};
 use chatroom_agents::Composition;
 use chatroom_run::Program;
 use chatroom_sim::plan::Plan;
-use chatroom_sim_entities::{ApplicationTest, Backup, Counterexample, Finding, Summary};
+use chatroom_test::{ApplicationTest, Backup, Counterexample, Finding, Summary};
 use std::io::IsTerminal;
 use std::num::NonZero;
 use std::ops::Range;

@@ -4,6 +4,7 @@
 use super::saved_plans::causes_with_a_plan;
 use super::{Setup, assert_none};
 use chatroom_agents::{Agent, AgentType, Composition, Turn};
+use chatroom_agents_checker::agents::AgentServers;
 use chatroom_machine::Duration;
 use chatroom_paxos::{KeyValue, Paxos};
 use chatroom_sim::generate::Profile;
@@ -11,7 +12,6 @@ use chatroom_sim::linearizability::{Linearizability, Model, Reply, Request};
 use chatroom_sim::subject::{AnySubject, sweep_seed};
 use chatroom_sim::sweep::Verdict;
 use chatroom_simulation::Simulation;
-use chatroom_worlds::agents::AgentServers;
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;

@@ -10,10 +10,10 @@ mod syntax;
 
 use crate::composition::hosts;
 use chatroom_agents::Composition;
+use chatroom_agents_checker::agents::AgentServers;
 use chatroom_host::failure::Failure;
 use chatroom_host::output::print_line;
 use chatroom_serve::{FaultKind, WhatIf};
-use chatroom_worlds::agents::AgentServers;
 use input::Request;
 use reasons::quote;
 use run::{Fault, Replies};

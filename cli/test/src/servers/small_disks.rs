@@ -2,7 +2,7 @@
 
 use super::EntityServers;
 use super::exerciser::{KINDS, STORE};
-use chatroom_classic_worlds::kv::small_disks::{
+use chatroom_replication_checker::kv::small_disks::{
     Action, Dialect, Fillable, Filled, Reply, Request, Scenario, StoreCommands,
 };
 use chatroom_sim::plan::PlanError;

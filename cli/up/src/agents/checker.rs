@@ -90,8 +90,8 @@ impl Checker {
 mod tests {
     use super::*;
     use chatroom_agents::Observed;
+    use chatroom_agents_checker::agents::shop;
     use chatroom_machine::{Conn, Duration};
-    use chatroom_worlds::agents::shop;
 
     #[test]
     fn an_answer_that_the_agent_would_not_give_is_wrong() {

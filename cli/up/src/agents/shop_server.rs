@@ -3,10 +3,10 @@
 
 use chatroom_agents::injected_bugs::{Flaw, Flawed, Options};
 use chatroom_agents::{Agents, AgentsEvent, Composition};
+use chatroom_agents_checker::agents::shop;
 use chatroom_core::{Config, Node, Protocol};
 use chatroom_host::failure::Failure;
 use chatroom_serve::Serve;
-use chatroom_worlds::agents::shop;
 use rustix::io::Errno;
 use rustix::net::sockopt::{set_socket_recv_buffer_size, set_socket_send_buffer_size};
 use smol::Async;

@@ -4,7 +4,7 @@
 //! schedules of faults and client requests; and a checker of its properties, named `Judge`. Types
 //! named `Defect` or `Flaw` select an injected bug, which shows that the checker can fail.
 //!
-//! The other protocols' worlds are in [`chatroom_chat_world`] and [`chatroom_classic_worlds`].
+//! The other protocols' worlds are in [`chatroom_chat_world`] and [`chatroom_replication_checker`].
 //!
 //! # Terms
 //! - A *host* is a simulated computer, and an *incarnation* is one run of its server.

@@ -1,10 +1,10 @@
 //! Agents on the simulator: the production servers match the reference model under all faults.
 
+use chatroom_agents_checker::agents::{AgentServers, WithBackups};
 use chatroom_sim::generate::Profile;
 use chatroom_sim::plan::Plan;
 use chatroom_sim::sometimes::Sometimes;
 use chatroom_sim::subject::{record, run_seed};
-use chatroom_worlds::agents::{AgentServers, WithBackups};
 use std::collections::BTreeSet;
 
 #[test]

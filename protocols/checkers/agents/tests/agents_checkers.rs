@@ -3,6 +3,7 @@
 
 use chatroom_agents::reasons::Unanswered;
 use chatroom_agents::{Agent, AgentType, Agents, AgentsEvent, Composition, Key, Locks, Turn};
+use chatroom_agents_checker::agents::AgentServers;
 use chatroom_core::{CloseReason, Node, NodeEvent};
 use chatroom_machine::Duration;
 use chatroom_sim::engine::run;
@@ -10,7 +11,6 @@ use chatroom_sim::generate::Profile;
 use chatroom_sim::observer::{Context, Event, Observer, Violation};
 use chatroom_sim::plan::Plan;
 use chatroom_sim::subject::{AnySubject, Subject, judge};
-use chatroom_worlds::agents::AgentServers;
 
 /// Returns a plan of 20 s with four servers, in which client 0/0 is connected and has asked for
 /// error codes.

@@ -1,9 +1,9 @@
 //! The agents keep their properties on the production driver.
 
+use chatroom_agents_checker::agents::AgentServers;
 use chatroom_process::Driven;
 use chatroom_sim::generate::Profile;
 use chatroom_sim::subject::run_seed;
-use chatroom_worlds::agents::AgentServers;
 
 fn sweep(seeds: u64) {
     for profile in [Profile::Crash, Profile::Chaos] {

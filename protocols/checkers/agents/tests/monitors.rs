@@ -4,7 +4,7 @@
 mod assertions;
 
 use assertions::{assert_decodes, assert_finds};
-use chatroom_worlds::agents::{self, AgentServers, Flaw};
+use chatroom_agents_checker::agents::{self, AgentServers, Flaw};
 
 #[test]
 fn the_agents_are_decoded() {

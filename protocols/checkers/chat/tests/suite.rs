@@ -1,5 +1,5 @@
 //! The chat's simulation tests. The slower ones, which show that its checker finds injected
-//! bugs, are in `chatroom-classic-worlds`.
+//! bugs, are in `chatroom-replication-checker`.
 
 mod chat;
 mod properties;

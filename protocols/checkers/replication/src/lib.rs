@@ -3,7 +3,7 @@
 //! Each protocol has a *world*, which creates its servers; a generator of *plans*, which are
 //! schedules of faults and client requests; and a checker of its properties, named `Judge`.
 //!
-//! The chat's world is in [`chatroom_chat_world`]. The crate `chatroom-worlds` has the agents' world,
+//! The chat's world is in [`chatroom_chat_world`]. The crate `chatroom-agents-checker` has the agents' world,
 //! and a list of terms.
 //!
 //! Any of these servers, or those of the chat, can also run on the production driver:

@@ -1,7 +1,7 @@
 //! Chain replication on the simulator: the production servers violate no property, and each
 //! injected bug is found.
 
-use chatroom_classic_worlds::chain::{
+use chatroom_replication_checker::chain::{
     ACKNOWLEDGED, ChainServers, Defect, LINEARIZABLE, ONE_CHAIN, PROGRESS, PROPAGATION,
 };
 use chatroom_sim::generate::Profile;

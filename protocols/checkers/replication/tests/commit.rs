@@ -1,10 +1,10 @@
 //! Atomic commit on the simulator: the production protocols violate no property.
 
-use chatroom_classic_worlds::commit::{
-    AGREEMENT, Defect, SPLIT, broken_paxos_servers, broken_servers, paxos_servers, servers,
-};
 use chatroom_commit::{Broken, PaxosCommit};
 use chatroom_core::Node;
+use chatroom_replication_checker::commit::{
+    AGREEMENT, Defect, SPLIT, broken_paxos_servers, broken_servers, paxos_servers, servers,
+};
 use chatroom_sim::engine::{Spawn, World, run};
 use chatroom_sim::generate::Profile;
 use chatroom_sim::observer::Violation;

@@ -2,9 +2,9 @@
 //! it are found.
 
 use chatroom_chat_world::chat::{ChatServers, server};
-use chatroom_classic_worlds::commit;
-use chatroom_classic_worlds::paxos::{ChatRoom, Servers};
 use chatroom_process::Driven;
+use chatroom_replication_checker::commit;
+use chatroom_replication_checker::paxos::{ChatRoom, Servers};
 use chatroom_sim::generate::Profile;
 use chatroom_sim::observer::Violation;
 use chatroom_sim::subject::{Subject, judge, run_seed};

@@ -1,7 +1,7 @@
 //! Three-phase commit and the replicated log in every order of a few events. The tests of the chat
 //! are in `explore`.
 
-use chatroom_classic_worlds::{commit, paxos};
+use chatroom_replication_checker::{commit, paxos};
 use chatroom_sim::explore::{Bounds, Found, Limit, Model, Reduction, Report, Start, explore, walk};
 
 const ALL: Limit = Limit {

@@ -1,6 +1,6 @@
 //! Compares digests of what seeds mean and of what the tools write with `golden.txt`. If one
 //! differs, a seed that was noted down earlier now means another run, or the tools write something
-//! else. If that is intended, `CHATROOM_GOLDEN=write cargo test -p chatroom-classic-worlds golden` updates
+//! else. If that is intended, `CHATROOM_GOLDEN=write cargo test -p chatroom-replication-checker golden` updates
 //! the file.
 
 use crate::committed::compare;

@@ -1,15 +1,15 @@
 //! The replicated key-value store on the simulator: its histories are linearizable, and the bugs
 //! injected into the store are caught.
 
-use chatroom_classic_worlds::kv::{
-    Call, EXPIRY, FENCING, Judge, LEASE, LINEARIZABLE, ONCE, Operation, REPLY, Store, UNIQUE,
-    Verdict, WATCH, check_linearizable,
-};
-use chatroom_classic_worlds::paxos::{Servers, Service};
 use chatroom_core::ErrorCode;
 use chatroom_machine::Duration;
 use chatroom_paxos::{Answer, Origin, Reply, Request, StateMachine};
 use chatroom_replica::escape::to_text;
+use chatroom_replication_checker::kv::{
+    Call, EXPIRY, FENCING, Judge, LEASE, LINEARIZABLE, ONCE, Operation, REPLY, Store, UNIQUE,
+    Verdict, WATCH, check_linearizable,
+};
+use chatroom_replication_checker::paxos::{Servers, Service};
 use chatroom_sim::generate::{Draft, Profile};
 use chatroom_sim::linearizability::UNDECIDED;
 use chatroom_sim::plan::Plan;
@@ -38,7 +38,7 @@ fn every_history_is_linearizable() {
 #[ignore = "slow: 40 runs"]
 fn restored_stores_are_linearizable() {
     let restores = |seed: &u64| {
-        let plan = chatroom_classic_worlds::kv::generate(*seed, Profile::Swarm).plan;
+        let plan = chatroom_replication_checker::kv::generate(*seed, Profile::Swarm).plan;
         plan.to_string().contains(r#""restore\n""#)
     };
     let mut restored = 0;
@@ -241,7 +241,7 @@ fn reused_ids_are_caught() {
     // This bug needs two restores, which seldom complete amid other crashes.
     let servers = Servers::<Flawed<REUSING_AFTER_RESTORE>>::new(None);
     let restores_twice = |seed: &u64| {
-        let plan = chatroom_classic_worlds::kv::generate(*seed, Profile::Swarm)
+        let plan = chatroom_replication_checker::kv::generate(*seed, Profile::Swarm)
             .plan
             .to_string();
         plan.matches(r#""restore\n""#).count() == 2 && !plan.contains(" kill ")

@@ -3,9 +3,9 @@
 mod assertions;
 
 use assertions::{assert_decodes, assert_finds};
-use chatroom_classic_worlds::commit;
-use chatroom_classic_worlds::kv::Store;
-use chatroom_classic_worlds::paxos::{ChatRoom, Defect, OrderedChat, Servers};
+use chatroom_replication_checker::commit;
+use chatroom_replication_checker::kv::Store;
+use chatroom_replication_checker::paxos::{ChatRoom, Defect, OrderedChat, Servers};
 use chatroom_sim::plan::Plan;
 use chatroom_sim::subject::AnySubject;
 

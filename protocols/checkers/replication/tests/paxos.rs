@@ -1,13 +1,13 @@
 //! The replicated log on the simulator: the production protocol violates no property, and its
 //! checker notices what it should.
 
-use chatroom_classic_worlds::paxos::{
-    ACKNOWLEDGED, AGREEMENT, ALIKE, Chat, DURABILITY, Defect, Judge, ORDER, OWN, PROGRESS, Servers,
-    VALIDITY,
-};
 use chatroom_core::{MASTERS, Node};
 use chatroom_machine::{Duration, Instant};
 use chatroom_paxos::{Broken, ChatRoom, NodeEvent, OrderedChat, Paxos, PaxosEvent, Value};
+use chatroom_replication_checker::paxos::{
+    ACKNOWLEDGED, AGREEMENT, ALIKE, Chat, DURABILITY, Defect, Judge, ORDER, OWN, PROGRESS, Servers,
+    VALIDITY,
+};
 use chatroom_sim::engine::run;
 use chatroom_sim::generate::Profile;
 use chatroom_sim::lines::{ByLine, LineObserver};

@@ -1,12 +1,12 @@
 //! A chat and a replicated store on one node, under faults: each is right by itself.
 
 use chatroom_chat::Chat;
-use chatroom_classic_worlds::services::{ARRIVAL, INVENTED, ORDER, Together};
 use chatroom_core::{
     CloseReason, Config, Context, Limits, MASTERS, NoEvent, Node, Protocol, Receipt, ServiceList,
     Services,
 };
 use chatroom_machine::{Conn, Duration, Instant, Machine, Volume, VolumeId, VolumeKind};
+use chatroom_replication_checker::services::{ARRIVAL, INVENTED, ORDER, Together};
 use chatroom_sim::engine::{Spawn, World, run};
 use chatroom_sim::generate::Profile;
 use chatroom_sim::names::{Client, Host};

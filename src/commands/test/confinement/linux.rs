@@ -9,7 +9,7 @@ mod filter;
 mod namespaces;
 mod view;
 
-use chatroom_sim_entities::ApplicationTest;
+use chatroom_test::ApplicationTest;
 use filter::Filter;
 use landlock::{
     ABI, AccessFs, CompatLevel, Compatible, Ruleset, RulesetAttr, RulesetCreatedAttr, RulesetError,

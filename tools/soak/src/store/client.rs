@@ -3,8 +3,8 @@
 use super::history::History;
 use super::python::Python;
 use crate::lock;
-use chatroom_classic_worlds::kv::{Operation, parse_operation};
 use chatroom_client::{Config, Error, ErrorCode, Store};
+use chatroom_replication_checker::kv::{Operation, parse_operation};
 use fastrand::Rng;
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};

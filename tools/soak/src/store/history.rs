@@ -2,7 +2,9 @@
 
 use super::client::Outcome;
 use super::writes::Writes;
-use chatroom_classic_worlds::kv::{Call, Operation, Verdict, check_linearizable, parse_operation};
+use chatroom_replication_checker::kv::{
+    Call, Operation, Verdict, check_linearizable, parse_operation,
+};
 use fastrand::Rng;
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -2,13 +2,13 @@
 
 use chatroom_agents::inspect::{self, Inspector, Stored};
 use chatroom_agents::{AgentsEvent, Composition};
-use chatroom_classic_worlds::monitor::Decoder;
-use chatroom_classic_worlds::monitor::facts::{
-    Config, GroupId, Message, Proposal, Record, Replica, Value,
-};
 use chatroom_consensus::{self as consensus, Bytes, Members};
 use chatroom_core::NodeEvent;
 use chatroom_machine::VolumeId;
+use chatroom_replication_checker::monitor::Decoder;
+use chatroom_replication_checker::monitor::facts::{
+    Config, GroupId, Message, Proposal, Record, Replica, Value,
+};
 use chatroom_sim::names::Host;
 
 #[derive(Debug)]

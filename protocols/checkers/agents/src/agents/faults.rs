@@ -3,10 +3,10 @@
 
 use super::scenario::initial_servers;
 use chatroom_agents::Dependency;
-use chatroom_classic_worlds::causes::{RECENT_FAULT, STATE_LOST};
-use chatroom_classic_worlds::paxos::{PROGRESS_BOUND, RECOVERY};
-use chatroom_classic_worlds::slow;
 use chatroom_machine::{Duration, Instant};
+use chatroom_replication_checker::causes::{RECENT_FAULT, STATE_LOST};
+use chatroom_replication_checker::paxos::{PROGRESS_BOUND, RECOVERY};
+use chatroom_replication_checker::slow;
 use chatroom_sim::observer::{DiskEvent, Event};
 use chatroom_sim::plan::{Change, DiskFault, MAX_MOMENT, Plan};
 use chatroom_sim::recovery::Recovery;

@@ -21,10 +21,10 @@
 use super::{CHAINS, CHANGES, READS, SHOP, VARIANT};
 use chatroom_agents::{Composition, examples::fill};
 use chatroom_chat_world::advice::{DURABILITY, unknown_values};
-use chatroom_classic_worlds::paxos::{LAST, draw_durability};
-use chatroom_classic_worlds::slow;
 use chatroom_core::MASTERS;
 use chatroom_machine::ListenerId;
+use chatroom_replication_checker::paxos::{LAST, draw_durability};
+use chatroom_replication_checker::slow;
 use chatroom_sim::generate::{
     Commands, Draft, Families, FaultModel, MS, PlanBuilder, Profile, add_fault,
 };

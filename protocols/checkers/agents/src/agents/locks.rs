@@ -3,8 +3,8 @@
 
 use super::availability::{AGENT_REMOVED, Availability, excuse_or_fail};
 use super::clients::{Exchange, Request};
-use chatroom_classic_worlds::causes::{FAST_CLOCK, STATE_LOST};
 use chatroom_machine::{Duration, Instant};
+use chatroom_replication_checker::causes::{FAST_CLOCK, STATE_LOST};
 use chatroom_sim::observer::Violation;
 use chatroom_sim::sometimes::Sometimes;
 use chatroom_sim::waiver::Cause;

@@ -7,9 +7,9 @@
 
 use super::availability::TRUE_ERRORS;
 use super::clients::{Exchange, Request};
-use chatroom_classic_worlds::kv::{Call, LINEARIZABLE, check_key, parse_operation};
 use chatroom_core::ErrorCode;
 use chatroom_machine::{Duration, Instant};
+use chatroom_replication_checker::kv::{Call, LINEARIZABLE, check_key, parse_operation};
 use chatroom_sim::observer::Violation;
 use chatroom_sim::sometimes::Sometimes;
 use std::collections::BTreeMap;

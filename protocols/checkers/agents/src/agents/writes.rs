@@ -3,7 +3,7 @@
 
 use super::availability::excuse_or_fail;
 use super::clients::Exchange;
-use chatroom_classic_worlds::causes::STATE_LOST;
+use chatroom_replication_checker::causes::STATE_LOST;
 use chatroom_sim::observer::Violation;
 use chatroom_sim::sometimes::Sometimes;
 use std::collections::BTreeMap;

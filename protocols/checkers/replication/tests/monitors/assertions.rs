@@ -1,4 +1,4 @@
-//! What every protocol's monitor must do. The tests of `chatroom-worlds` include this file too.
+//! What every protocol's monitor must do. The tests of `chatroom-agents-checker` include this file too.
 
 use chatroom_sim::generate::Profile;
 use chatroom_sim::sometimes::Sometimes;

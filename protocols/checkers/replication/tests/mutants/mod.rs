@@ -117,7 +117,7 @@ fn table(kills: &[(Mutant, Kill)]) -> String {
          and *altered* has an alteration between it and its driver. Both pass on the same seeds \
          without a defect.\n\n\
          `protocols/checkers/replication/tests/mutants/` generates this table: `CHATROOM_GOLDEN=write cargo test -p \
-         chatroom-classic-worlds mutants -- --ignored` writes it, and without the variable the test fails if a mutant \
+         chatroom-replication-checker mutants -- --ignored` writes it, and without the variable the test fails if a mutant \
          survives or a result differs. `violations.txt` has the messages of the checkers.\n\n\
          | mutant | server | profile | checker | seeds | caught earlier by |\n\
          | --- | --- | --- | --- | --- | --- |\n",
@@ -156,7 +156,7 @@ fn violations(kills: &[(Mutant, Kill)]) -> String {
 /// Runs only the seed that ended each mutant's search, according to `table.md`.
 #[test]
 fn each_mutant_is_caught_on_its_pinned_seed() {
-    const REMEDY: &str = "CHATROOM_GOLDEN=write cargo test -p chatroom-classic-worlds mutants -- --ignored \
+    const REMEDY: &str = "CHATROOM_GOLDEN=write cargo test -p chatroom-replication-checker mutants -- --ignored \
                           searches for new seeds";
     let table = std::fs::read_to_string(TABLE).expect("it is committed");
     for mutant in mutants() {

@@ -6,7 +6,7 @@
 
 use super::descriptors::open_for_writing;
 use super::view;
-use chatroom_sim_entities::PrivateFiles;
+use chatroom_test::PrivateFiles;
 use rustix::fs::{Mode, OFlags, lgetxattr, open, openat};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, Metadata};
