@@ -7,7 +7,7 @@ from tests.runner import cargo, suites
 from tests.runner.cargo import ROOT
 
 SIMULATION = {"core", "machine", "sim", "simulation", "storage"}
-REPLICATION = {"chain", "chat", "chat-world", "replication-checker", "commit", "consensus", "paxos", "replica", "store"}
+REPLICATION = {"chain", "chat", "chat-world", "replication-checker", "commit", "consensus", "paxos", "store"}
 HOST = {"core", "driver", "host", "machine", "record", "runtime-smol", "runtime-std", "storage"}
 
 

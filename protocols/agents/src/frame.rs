@@ -5,7 +5,7 @@ use crate::envelope::Envelope;
 use crate::keys::GroupId;
 use alloc::string::String;
 use alloc::vec::Vec;
-use chatroom_replica::budget::Allowance;
+use chatroom_store::replica::budget::Allowance;
 
 /// The version of these messages. Version 6 knows [`LogRules::V6`](crate::log_rules::LogRules::V6).
 pub(crate) const VERSION: u32 = 6;

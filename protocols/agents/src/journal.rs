@@ -11,7 +11,7 @@ use crate::codec::{Read, Write};
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use chatroom_machine::LOG_BARRIER;
-use chatroom_replica::compaction::{Compaction, is_slow_to_replay};
+use chatroom_store::replica::compaction::{Compaction, is_slow_to_replay};
 
 /// The maximum number of snapshot bytes in one record.
 pub(crate) const CHUNK_SIZE: usize = 64 << 10;

@@ -6,7 +6,7 @@ use crate::keys::GroupId;
 use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_machine::Duration;
-use chatroom_replica::watches::Watch;
+use chatroom_store::replica::watches::Watch;
 use chatroom_store::{Scan, ScanPage};
 
 /// The bytes that a query counts towards a replica's queue, in addition to its payload.

@@ -31,7 +31,7 @@ use alloc::sync::Arc;
 use alloc::vec;
 use alloc::vec::Vec;
 use chatroom_machine::{Conn, Duration};
-use chatroom_replica::sessions::RequestId;
+use chatroom_store::replica::sessions::RequestId;
 use retries::{Retries, RetryKey};
 
 /// How many recent messages from each bucket to each other one the model keeps even after delivery,

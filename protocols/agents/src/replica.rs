@@ -57,7 +57,7 @@ use chatroom_consensus::{
     Bytes, Change, Config, Consensus, Disk, Members, Message, Output, Record, Value,
 };
 use chatroom_machine::{Duration, Instant};
-use chatroom_replica::transfer::Cursor;
+use chatroom_store::replica::transfer::Cursor;
 use download::Downloads;
 use new_epoch::new_epoch;
 use pacing::SendWindows;

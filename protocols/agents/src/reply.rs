@@ -6,9 +6,9 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_core::ErrorCode;
-use chatroom_replica::StateMachine;
-use chatroom_replica::sessions::NO_SESSION;
 use chatroom_store::KeyValue;
+use chatroom_store::replica::StateMachine;
+use chatroom_store::replica::sessions::NO_SESSION;
 
 /// The reply to a one-way message in a session.
 pub(crate) const NO_LINES: &[u8] = b"@lines 0";

@@ -6,7 +6,7 @@ use alloc::borrow::Cow;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use chatroom_replica::sessions::RequestId;
+use chatroom_store::replica::sessions::RequestId;
 
 /// The command that opens a session with any agent.
 const OPEN: &[u8] = b"@grid session";

@@ -72,7 +72,7 @@ use chatroom_core::{
     CloseReason, Config, Limits, NamedGauge, Protocol, ProtocolGauge, Receipt, Refusal, ServiceList,
 };
 use chatroom_machine::{Conn, Instant, Role, Volume, VolumeId, VolumeKind};
-use chatroom_replica::budget::Shortage;
+use chatroom_store::replica::budget::Shortage;
 use clients::{AnswerWarnings, Clients};
 use denials::Denials;
 use groups::Groups;

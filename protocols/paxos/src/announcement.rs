@@ -11,7 +11,7 @@ use crate::rules::Rules;
 use crate::{Cx, Paxos};
 use chatroom_consensus::Ballot;
 use chatroom_machine::{Duration, Instant};
-use chatroom_replica::state_machine::StateMachine;
+use chatroom_store::replica::state_machine::StateMachine;
 use core::ops::Range;
 
 /// The maximum delay of an announcement. Only a decision that follows the previous one within this

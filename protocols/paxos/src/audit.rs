@@ -14,7 +14,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_consensus::checksum::{Schedule, add};
-use chatroom_replica::state_machine::StateMachine;
+use chatroom_store::replica::state_machine::StateMachine;
 
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Audit {

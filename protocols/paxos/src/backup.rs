@@ -13,8 +13,8 @@ use alloc::vec::Vec;
 use chatroom_consensus::ALPHA;
 use chatroom_core::ErrorCode;
 use chatroom_machine::{Conn, Duration, Instant};
-use chatroom_replica::escape::to_text;
-use chatroom_replica::state_machine::{Consistency, Request, StateMachine};
+use chatroom_store::replica::escape::to_text;
+use chatroom_store::replica::state_machine::{Consistency, Request, StateMachine};
 
 /// The prefix that marks a query as a backup request. It cannot clash with the state machine's
 /// queries, which contain no newline.

@@ -18,7 +18,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_core::ErrorCode;
 use chatroom_machine::Conn;
-use chatroom_replica::state_machine::StateMachine;
+use chatroom_store::replica::state_machine::StateMachine;
 
 /// The limit for the expected replies of one client's carried reads, in bytes.
 const MAX_WEIGHT: usize = 1 << 20;

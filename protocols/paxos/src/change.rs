@@ -16,7 +16,7 @@ use alloc::vec::Vec;
 use chatroom_consensus::{Change, Members};
 use chatroom_core::ErrorCode;
 use chatroom_machine::{Conn, Duration, Instant};
-use chatroom_replica::state_machine::StateMachine;
+use chatroom_store::replica::state_machine::StateMachine;
 
 /// How long a change may take before its client is told that there is no quorum, before
 /// `client_timeout` extends the limit.

@@ -1,15 +1,15 @@
 //! The state machine of the Paxos lab: a chat room of one-word messages, in log order.
 
-use crate::command::parse_as_text;
-use crate::value::number_text;
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_consensus::InitialQuorum;
 use chatroom_machine::Duration;
-use chatroom_replica::numbers::push_number;
-use chatroom_replica::state_machine::{Answer, Consistency, Origin, Reply, Request, StateMachine};
+use chatroom_store::replica::numbers::{number_text, push_number};
+use chatroom_store::replica::state_machine::{
+    Answer, Consistency, Origin, Reply, Request, StateMachine, parse_as_text,
+};
 
 /// How many characters of an invalid command its error repeats.
 const MAX_ECHO: usize = 40;
@@ -166,7 +166,7 @@ impl StateMachine for ChatRoom {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use chatroom_replica::state_machine::snapshot_of;
+    use chatroom_store::replica::state_machine::snapshot_of;
 
     fn apply(room: &mut ChatRoom, index: u64, command: &str) -> Reply {
         room.apply(Origin { index, server: 0 }, command.as_bytes())

@@ -5,16 +5,15 @@ use crate::reads::Query;
 use crate::requests::OVERHEAD;
 use crate::rules::Rules;
 use crate::{Cx, Paxos};
-use alloc::borrow::Cow;
 use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
 use chatroom_core::ErrorCode;
 use chatroom_machine::{Conn, Instant, Role};
-use chatroom_replica::budget::refusal_for_disk;
-use chatroom_replica::escape::{split_word, to_text};
-use chatroom_replica::state_machine::{Consistency, Request, StateMachine};
-use chatroom_replica::subscriptions::Subscription;
+use chatroom_store::replica::budget::refusal_for_disk;
+use chatroom_store::replica::escape::{split_word, to_text};
+use chatroom_store::replica::state_machine::{Consistency, Request, StateMachine};
+use chatroom_store::replica::subscriptions::Subscription;
 
 /// A client's command.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -208,17 +207,6 @@ pub enum Step {
     Decision,
 }
 
-/// Parses a line for a service whose requests are text.
-pub(crate) fn parse_as_text(
-    line: &[u8],
-    parse: impl Fn(&str) -> Result<Request<'_>, String>,
-) -> Result<Request<'_>, String> {
-    match to_text(line) {
-        Cow::Borrowed(line) => parse(line),
-        Cow::Owned(line) => parse(&line).map(Request::into_owned),
-    }
-}
-
 /// Parses a client's request: a trimmed line, or a decoded frame.
 ///
 /// # Errors
@@ -294,10 +282,10 @@ pub(crate) fn parse<S: StateMachine>(line: &[u8], max_len: usize) -> Result<Comm
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::OrderedChat;
     use crate::chat_room::ChatRoom;
-    use crate::ordered_chat::OrderedChat;
-    use chatroom_replica::Sessions;
     use chatroom_store::KeyValue;
+    use chatroom_store::replica::Sessions;
 
     #[test]
     fn crash_commands_parse_with_server_ids() {

@@ -9,7 +9,7 @@ use crate::{Cx, Paxos};
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use chatroom_consensus::{Ballot, Output, Record};
-use chatroom_replica::state_machine::StateMachine;
+use chatroom_store::replica::state_machine::StateMachine;
 
 /// The steps at which this server is to crash.
 #[derive(Clone, Debug, Default, Hash)]

@@ -22,8 +22,8 @@ use crate::value::Entry;
 use alloc::vec::Vec;
 use chatroom_consensus::checksum;
 use chatroom_machine::Instant;
-use chatroom_replica::numbers::{number, push_number};
-use chatroom_replica::state_machine::StateMachine;
+use chatroom_store::replica::numbers::{number, push_number};
+use chatroom_store::replica::state_machine::StateMachine;
 use core::ops::Range;
 
 /// The number in a prefix that sets no first id.

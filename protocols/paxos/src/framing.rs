@@ -7,9 +7,9 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_machine::Conn;
-use chatroom_replica::numbers::push_number_text;
-use chatroom_replica::sessions::with_cause;
-use chatroom_replica::state_machine::StateMachine;
+use chatroom_store::replica::numbers::push_number_text;
+use chatroom_store::replica::sessions::with_cause;
+use chatroom_store::replica::state_machine::StateMachine;
 
 /// How replies to clients are delimited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]

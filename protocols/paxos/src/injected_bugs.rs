@@ -14,7 +14,7 @@ use crate::{Cx, Paxos};
 use alloc::vec::Vec;
 use chatroom_consensus::{Ballot, InitialQuorum, Members, Output, PAUSE, Quorums};
 use chatroom_machine::{Conn, Duration, Instant};
-use chatroom_replica::state_machine::{Consistency, Origin, Reply, StateMachine};
+use chatroom_store::replica::state_machine::{Consistency, Origin, Reply, StateMachine};
 
 /// Delegates to the real quorum rules in `initial`, unless an injected bug overrides them.
 #[derive(Clone, Debug, Hash)]

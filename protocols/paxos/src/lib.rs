@@ -72,7 +72,6 @@ mod journal;
 mod line;
 mod message;
 mod options;
-mod ordered_chat;
 mod past_index;
 mod proposals;
 mod reads;
@@ -93,13 +92,15 @@ mod watches;
 pub use change::MembershipRequest;
 pub use chat_room::ChatRoom;
 pub use chatroom_consensus::{Ballot, Change, InitialQuorum, Members, ParseBallotError};
-pub use chatroom_replica::{Answer, Consistency, Origin, Reply, Request, Sessions, StateMachine};
 pub use chatroom_store::KeyValue;
+pub use chatroom_store::OrderedChat;
+pub use chatroom_store::replica::{
+    Answer, Consistency, Origin, Reply, Request, Sessions, StateMachine,
+};
 pub use command::{Command, CrashPoint, Step};
 pub use event::PaxosEvent;
 pub use framing::Framing;
 pub use options::Options;
-pub use ordered_chat::OrderedChat;
 pub use reads::Query;
 pub use report::Report;
 pub use rules::{Broken, Defect, Rules, Sound};
@@ -421,7 +422,7 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
     }
 
     fn parse_frame<'a>(limits: &Limits, frame: &'a [u8]) -> Result<Command<'a>, String> {
-        let line = chatroom_replica::framing::decode(frame)?;
+        let line = chatroom_store::replica::framing::decode(frame)?;
         command::parse::<S>(&line, max_command_len(limits)).map(Command::into_owned)
     }
 

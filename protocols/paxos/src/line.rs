@@ -3,7 +3,7 @@
 
 use crate::value::OVERHEAD;
 use alloc::vec::Vec;
-use chatroom_replica::numbers::push_number;
+use chatroom_store::replica::numbers::push_number;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Field<'a> {

@@ -6,10 +6,10 @@ use crate::value::{Entries, Value};
 use alloc::vec::Vec;
 use chatroom_consensus::{Ballot, Status};
 use chatroom_core::CloseReason;
-use chatroom_replica::budget::Allowance;
-use chatroom_replica::escape::split_word;
-use chatroom_replica::numbers::whole_number;
-use chatroom_replica::read_index::ReadId;
+use chatroom_store::replica::budget::Allowance;
+use chatroom_store::replica::escape::split_word;
+use chatroom_store::replica::numbers::whole_number;
+use chatroom_store::replica::read_index::ReadId;
 
 /// A message of the consensus module.
 pub(crate) type PaxosMessage = chatroom_consensus::Message<Value>;

@@ -15,8 +15,8 @@ use crate::state::State;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use chatroom_replica::numbers::number;
-use chatroom_replica::state_machine::StateMachine;
+use chatroom_store::replica::numbers::number;
+use chatroom_store::replica::state_machine::StateMachine;
 
 /// Separates the entries of a record.
 const SEPARATOR: &str = " \n";

@@ -1,5 +1,5 @@
 //! Queries that are answered from the state, without a log entry. Linearizable ones use the
-//! [read index](chatroom_replica::read_index).
+//! [read index](chatroom_store::replica::read_index).
 //!
 //! A query is *due* once the log is applied far enough. Due queries are answered round-robin
 //! between clients, in passes with a byte budget, so that large replies cannot starve other work.
@@ -21,10 +21,10 @@ use alloc::vec::Vec;
 use chatroom_consensus::Ballot;
 use chatroom_core::ErrorCode;
 use chatroom_machine::{Conn, Instant};
-use chatroom_replica::read_index::{self, ReadId, Requests, Rounds};
-use chatroom_replica::state_machine::{Consistency, Request, StateMachine};
-use chatroom_replica::subscriptions::{ENDED, Subscription};
-use chatroom_replica::watches::{DEFAULT_WAIT, Watch, Watches};
+use chatroom_store::replica::read_index::{self, ReadId, Requests, Rounds};
+use chatroom_store::replica::state_machine::{Consistency, Request, StateMachine};
+use chatroom_store::replica::subscriptions::{ENDED, Subscription};
+use chatroom_store::replica::watches::{DEFAULT_WAIT, Watch, Watches};
 
 /// The limit for queries and the commands that wait behind them, in bytes. Beyond it, the
 /// server stops reading from its clients.

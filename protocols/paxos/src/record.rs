@@ -3,7 +3,7 @@
 use crate::line::{Field, line};
 use crate::value::Value;
 use alloc::vec::Vec;
-use chatroom_replica::escape::split_word;
+use chatroom_store::replica::escape::split_word;
 use core::str::FromStr;
 
 /// A record of the log. A later record may replace a slot's accepted value, but never lowers a

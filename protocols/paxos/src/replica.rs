@@ -13,8 +13,8 @@ use crate::rules::{Defect, Rules};
 use crate::value::Value;
 use crate::{Cx, Paxos, injected_bugs};
 use chatroom_consensus::{ALPHA, Output};
-use chatroom_replica::read_index::Rounds;
-use chatroom_replica::state_machine::{Reply, StateMachine};
+use chatroom_store::replica::read_index::Rounds;
+use chatroom_store::replica::state_machine::{Reply, StateMachine};
 
 /// The startup error for a data directory that lacks a decided slot.
 const MISSING: &str = "files are missing, because the log refers to a snapshot or to records that \

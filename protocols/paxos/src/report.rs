@@ -11,8 +11,8 @@ use alloc::vec;
 use alloc::vec::Vec;
 use chatroom_consensus::{ALPHA, Ballot, Peer};
 use chatroom_core::ProtocolGauge;
-use chatroom_replica::state_machine::StateMachine;
-use chatroom_replica::usage::{QUOTA_METRIC, USED_METRIC, Usage};
+use chatroom_store::replica::state_machine::StateMachine;
+use chatroom_store::replica::usage::{QUOTA_METRIC, USED_METRIC, Usage};
 use core::fmt;
 
 /// The status of one server of a replicated log.

@@ -23,7 +23,7 @@ use alloc::vec::Vec;
 use chatroom_consensus::Attempt;
 use chatroom_core::ErrorCode;
 use chatroom_machine::{Conn, Duration, Instant};
-use chatroom_replica::state_machine::StateMachine;
+use chatroom_store::replica::state_machine::StateMachine;
 use core::hash::{Hash, Hasher};
 use core::ops::Range;
 

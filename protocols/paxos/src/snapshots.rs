@@ -25,10 +25,10 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use chatroom_machine::{Duration, Instant, RECORD_MAX, VolumeId};
-use chatroom_replica::compaction::Compaction;
-use chatroom_replica::room::Room;
-use chatroom_replica::state_machine::StateMachine;
-use chatroom_replica::transfer::Cursor;
+use chatroom_store::replica::compaction::Compaction;
+use chatroom_store::replica::room::Room;
+use chatroom_store::replica::state_machine::StateMachine;
+use chatroom_store::replica::transfer::Cursor;
 use core::ops::Range;
 
 /// The delay between serialising two chunks of a snapshot.

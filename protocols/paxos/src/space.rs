@@ -1,12 +1,12 @@
-//! Keeps the disk from filling up, by the rules of [`chatroom_replica::budget`].
+//! Keeps the disk from filling up, by the rules of [`chatroom_store::replica::budget`].
 
 use crate::message::Message;
 use crate::rules::{Defect, Rules};
 use crate::{Cx, Paxos};
 use alloc::collections::BTreeMap;
-use chatroom_replica::budget::{Allowance, Budget, Figures, Shortage, spare_history};
-use chatroom_replica::room::Room;
-use chatroom_replica::state_machine::StateMachine;
+use chatroom_store::replica::budget::{Allowance, Budget, Figures, Shortage, spare_history};
+use chatroom_store::replica::room::Room;
+use chatroom_store::replica::state_machine::StateMachine;
 
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Space {

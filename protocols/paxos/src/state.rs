@@ -11,8 +11,8 @@ use alloc::string::String;
 use alloc::vec;
 use alloc::vec::Vec;
 use chatroom_consensus::{Members, Memberships};
-use chatroom_replica::numbers::number;
-use chatroom_replica::state_machine::{Origin, Reply, StateMachine, write_all};
+use chatroom_store::replica::numbers::number;
+use chatroom_store::replica::state_machine::{Origin, Reply, StateMachine, write_all};
 use core::fmt::Write;
 
 /// The table that deduplicates commands: for each server, the epoch and sequence number of its last

@@ -7,7 +7,7 @@ use crate::{Cx, Paxos};
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use chatroom_machine::{Conn, Instant};
-use chatroom_replica::state_machine::StateMachine;
+use chatroom_store::replica::state_machine::StateMachine;
 
 /// The client of the commands that a server sends by itself. No connection has this handle.
 const INTERNAL_CLIENT: Conn = Conn::new(u32::MAX, u32::MAX);

@@ -10,8 +10,8 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use chatroom_consensus::{Change, Members};
 use chatroom_core::CloseReason;
-use chatroom_replica::escape::to_text;
-use chatroom_replica::numbers::{number, push_number};
+use chatroom_store::replica::escape::to_text;
+use chatroom_store::replica::numbers::{number, push_number};
 use core::fmt;
 use core::hash::{Hash, Hasher};
 
@@ -185,14 +185,6 @@ impl<'a> Entries<'a> {
             _ => Err(CloseReason::Malformed),
         }
     }
-}
-
-/// Parses a number in a text like [`number`].
-pub(crate) fn number_text(text: &mut &str) -> Option<u64> {
-    let mut rest = text.as_bytes();
-    let number = number(&mut rest)?;
-    *text = &text[text.len() - rest.len()..];
-    Some(number)
 }
 
 impl<'a> Iterator for Entries<'a> {

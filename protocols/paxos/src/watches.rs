@@ -11,8 +11,8 @@ use crate::{Cx, Paxos};
 use alloc::format;
 use alloc::vec::Vec;
 use chatroom_machine::{Conn, Instant};
-use chatroom_replica::StateMachine;
-use chatroom_replica::watches::Watch;
+use chatroom_store::replica::StateMachine;
+use chatroom_store::replica::watches::Watch;
 
 impl<S: StateMachine, R: Rules> Paxos<S, R> {
     /// Returns whether this server can expect to learn of new changes.

@@ -2,7 +2,7 @@
 
 use chatroom_machine::RECORD_MAX;
 use chatroom_paxos::{ChatRoom, KeyValue, OrderedChat, Origin, Reply, Sessions, StateMachine};
-use chatroom_replica::state_machine::snapshot_of;
+use chatroom_store::replica::state_machine::snapshot_of;
 
 /// Applies commands until one is refused, and returns the size of the snapshot.
 fn fill<S: StateMachine>(command: fn(u64, &str) -> String) -> usize {

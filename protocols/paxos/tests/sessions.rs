@@ -1,7 +1,7 @@
 //! Client sessions around the store.
 
 use chatroom_paxos::{KeyValue, Origin, Reply, Request, Sessions, StateMachine};
-use chatroom_replica::state_machine::snapshot_of;
+use chatroom_store::replica::state_machine::snapshot_of;
 
 const MAX_SESSIONS: usize = 1_024;
 

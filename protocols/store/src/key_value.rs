@@ -19,19 +19,19 @@ mod update;
 mod write_size;
 
 use crate::pairs::{Pair, Pairs};
+use crate::replica::budget::WriteSize;
+use crate::replica::escape::{
+    HYPHEN, last_word, next_word, push_word, split_word, to_text, unescape,
+};
+use crate::replica::state_machine::{Answer, Consistency, Origin, Reply, Request, StateMachine};
+use crate::replica::usage::Usage;
+use crate::replica::watches::{ChangeLog, MAX_WAIT_MILLIS, Watch};
 use alloc::borrow::Cow;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use chatroom_core::ErrorCode;
 use chatroom_machine::{Duration, Role};
-use chatroom_replica::budget::WriteSize;
-use chatroom_replica::escape::{
-    HYPHEN, last_word, next_word, push_word, split_word, to_text, unescape,
-};
-use chatroom_replica::state_machine::{Answer, Consistency, Origin, Reply, Request, StateMachine};
-use chatroom_replica::usage::Usage;
-use chatroom_replica::watches::{ChangeLog, MAX_WAIT_MILLIS, Watch};
 use history::History;
 pub use host::Host;
 use leases::Leases;
@@ -419,7 +419,7 @@ mod tests {
 
     use super::*;
     use crate::pairs::STEPS;
-    use chatroom_replica::state_machine::snapshot_of;
+    use crate::replica::state_machine::snapshot_of;
 
     const ORIGIN: Origin = Origin {
         index: 0,

@@ -1,7 +1,8 @@
-//! The key-value store, as a deterministic state machine without I/O. `--protocol kv` and agents of
-//! the type `kv` both replicate a [`KeyValue`].
+//! What `chatroom-paxos` and `chatroom-agents` both replicate, as deterministic state machines: the
+//! key-value store, [`KeyValue`], and the totally ordered chat, [`OrderedChat`]. The module [`replica`]
+//! has the rules that every replica follows.
 //!
-//! The *host* is the protocol that replicates the store.
+//! The *host* is the protocol that replicates such a state.
 #![no_std]
 #![deny(clippy::float_arithmetic)]
 
@@ -10,8 +11,11 @@ extern crate alloc;
 extern crate std;
 
 mod key_value;
+mod ordered_chat;
 mod pairs;
+pub mod replica;
 
 pub use key_value::KeyValue;
 pub use key_value::{Host, Scan, ScanPage};
+pub use ordered_chat::OrderedChat;
 pub use pairs::{Pair, Pairs};

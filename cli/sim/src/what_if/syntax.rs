@@ -2,10 +2,10 @@
 //!
 //! A replay sends every request as a plain line, so frames become the equivalent lines here.
 
-use chatroom_replica::escape::to_text;
-use chatroom_replica::sessions::RequestId;
-use chatroom_replica::{StateMachine, framing};
 use chatroom_store::KeyValue;
+use chatroom_store::replica::escape::to_text;
+use chatroom_store::replica::sessions::RequestId;
+use chatroom_store::replica::{StateMachine, framing};
 
 /// The first frame of a client that wants frames from any agent.
 const FRAMED_GREETING: &[u8] = b"5-codes";

@@ -17,7 +17,7 @@ use alloc::vec::Vec;
 use chatroom_entity_protocol::admin::AdminCommand;
 use chatroom_entity_protocol::find::Find;
 use chatroom_entity_protocol::{AgentCall, Code, Command, Fields, Outcome, Syntax, Wakeup, reply};
-use chatroom_replica::usage::Usage;
+use chatroom_store::replica::usage::Usage;
 use chatroom_store::{Scan, ScanPage};
 use core::any::Any;
 

@@ -22,8 +22,8 @@ use chatroom_entity_protocol::descriptions::VERSION_FIELD;
 use chatroom_entity_protocol::find::{Comparison, Condition, Find};
 use chatroom_entity_protocol::read::Direction;
 use chatroom_entity_protocol::{Code, Failure};
-use chatroom_replica::usage::Usage;
 use chatroom_store::Pair;
+use chatroom_store::replica::usage::Usage;
 use core::cell::Cell;
 use core::ops::Range;
 

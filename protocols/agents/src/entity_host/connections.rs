@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use chatroom_entity_protocol::limits::MAX_OPEN;
 use chatroom_entity_protocol::{Code, Failure, Reply};
 use chatroom_machine::Conn;
-use chatroom_replica::framing;
+use chatroom_store::replica::framing;
 
 /// How many requests all connections may have open, including closed ones. Further requests get
 /// `unavailable`.

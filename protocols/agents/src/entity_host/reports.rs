@@ -18,7 +18,7 @@ use chatroom_entity_protocol::limits::MAX_TYPE_NAME;
 use chatroom_entity_protocol::{
     CallEffects, Code, Command, Effect, Failure, Outcome, Report, Ticket, is_type_name,
 };
-use chatroom_replica::budget::LOW_DISK;
+use chatroom_store::replica::budget::LOW_DISK;
 
 /// Why a report is not logged as it is.
 enum Rejection {

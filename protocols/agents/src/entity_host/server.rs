@@ -15,7 +15,7 @@ use alloc::collections::BTreeSet;
 use alloc::string::String;
 use chatroom_core::ErrorCode;
 use chatroom_machine::Conn;
-use chatroom_replica::budget::Allowance;
+use chatroom_store::replica::budget::Allowance;
 use core::ops::Range;
 
 /// A *group* is the replicas of one shard, and is given by its index in the [`Directory`], as is an

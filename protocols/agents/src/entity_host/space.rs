@@ -10,7 +10,7 @@ use crate::entities::quota::Claim;
 use alloc::format;
 use chatroom_entity_protocol::import::Part;
 use chatroom_entity_protocol::{CallId, Code, Failure, Operation};
-use chatroom_replica::budget::{Allowance, LOW_DISK};
+use chatroom_store::replica::budget::{Allowance, LOW_DISK};
 
 /// Deleting entities frees neither of these.
 const REMEDY: &str = "If kept results or events hold the space, lower `attrs.retention` or `attrs.history` \

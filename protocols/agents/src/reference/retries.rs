@@ -5,7 +5,7 @@ use super::Reference;
 use crate::agent::{Address, BucketAddress, Origin};
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
-use chatroom_replica::sessions::{RequestId, no_session, superseded};
+use chatroom_store::replica::sessions::{RequestId, no_session, superseded};
 
 /// How many requests the model keeps the replies of.
 const MAX_REQUESTS: usize = 100_000;

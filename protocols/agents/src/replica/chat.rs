@@ -7,8 +7,8 @@ use crate::message::{AgentMessage, Entry};
 use crate::request::{Header, Request};
 use crate::types::Machine;
 use alloc::vec::Vec;
-use chatroom_paxos::OrderedChat;
-use chatroom_replica::StateMachine;
+use chatroom_store::OrderedChat;
+use chatroom_store::replica::StateMachine;
 
 impl Replica {
     /// Returns the entry to log for a batch of messages to a chat.
@@ -21,7 +21,7 @@ impl Replica {
         let mut needs_switch = false;
         let mut rewrite = |body: &[u8]| {
             let request = Request::read(body).unwrap_or(Request::new(Header::None, body));
-            if let Ok(chatroom_replica::Request::Command(command)) =
+            if let Ok(chatroom_store::replica::Request::Command(command)) =
                 OrderedChat::parse(&request.message, usize::MAX)
             {
                 needs_switch |= chat.needs_second_rules(&command);

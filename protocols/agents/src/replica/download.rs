@@ -14,8 +14,8 @@ use crate::state::{Garbage, MAGIC};
 use alloc::sync::Arc;
 use chatroom_consensus::{Attempt, Message};
 use chatroom_machine::{Duration, Instant};
-use chatroom_replica::room::Room;
-use chatroom_replica::transfer::{Cursor, Permit};
+use chatroom_store::replica::room::Room;
+use chatroom_store::replica::transfer::{Cursor, Permit};
 
 const UNREADABLE: &str = "its `restore` can't read a peer's snapshot, so this replica can't catch up: run the same \
      program on all servers, with a `restore` that reads whatever its `snapshot` writes";

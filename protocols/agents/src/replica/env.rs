@@ -9,7 +9,7 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use chatroom_consensus::Credit;
 use chatroom_machine::Instant;
-use chatroom_replica::room::Room;
+use chatroom_store::replica::room::Room;
 
 /// What a replica needs from its server for one call: its configuration, limits and the time.
 #[derive(Clone, Copy)]

@@ -12,8 +12,8 @@ use crate::state::Trials;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use chatroom_machine::{Duration, Instant};
-use chatroom_replica::watches::{ChangeLog, Watch, Watches};
 use chatroom_store::KeyValue;
+use chatroom_store::replica::watches::{ChangeLog, Watch, Watches};
 
 /// The size in bytes of queued queries and held results above which further queries are declined.
 /// Watches that wait for a change do not count.

@@ -1,4 +1,4 @@
-//! Runs the [read index protocol](chatroom_replica::read_index) between the replicas of a group.
+//! Runs the [read index protocol](chatroom_store::replica::read_index) between the replicas of a group.
 //!
 //! A replica sends `Request` to the leader. The leader checks that it still leads in a *round*: it
 //! sends `Confirm` to all replicas, and waits for a quorum of `Confirmed`. It then replies with
@@ -8,7 +8,7 @@ use super::message::IndexMessage;
 use super::{Log, Outputs, Replica, ReplicaEnv, ToReplica, send};
 use crate::message::RESEND_TIMEOUT;
 use chatroom_consensus::{Attempt, Message};
-use chatroom_replica::read_index::{ReadId, Requests, Rounds, objection};
+use chatroom_store::replica::read_index::{ReadId, Requests, Rounds, objection};
 
 #[derive(Debug)]
 pub(super) struct ReadIndex {

@@ -12,8 +12,8 @@ use crate::state::{Garbage, SNAPSHOT_PANICKED, State, Stop};
 use alloc::vec::Vec;
 use chatroom_consensus::{Credit, MAX_ANSWER, Memberships, Record};
 use chatroom_machine::{Duration, Instant};
-use chatroom_replica::compaction::Retention;
-use chatroom_replica::room::Room;
+use chatroom_store::replica::compaction::Retention;
+use chatroom_store::replica::room::Room;
 
 /// After a checkpoint has run out of disk space, the next one waits this long, times the server's id
 /// plus one. Servers that share a disk then take turns.

@@ -10,7 +10,7 @@
 use crate::state::{Garbage, StreamWriter};
 use alloc::vec::Vec;
 use chatroom_machine::Duration;
-use chatroom_replica::transfer::{MAX_TRANSFERS, Semaphore};
+use chatroom_store::replica::transfer::{MAX_TRANSFERS, Semaphore};
 
 /// A transfer is given up when the other side has been silent for this long. One that makes
 /// progress may take any time.

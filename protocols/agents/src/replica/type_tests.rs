@@ -120,7 +120,7 @@ fn env(directory: &Directory, group: usize, now: Instant) -> ReplicaEnv<'_> {
             request_timeout: Duration::from_millis(32_000),
         },
         chunk_size: usize::MAX,
-        room: chatroom_replica::room::Room::default(),
+        room: chatroom_store::replica::room::Room::default(),
         chain: None,
     }
 }

@@ -16,7 +16,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use chatroom_consensus::{Message, Record};
 use chatroom_machine::Instant;
-use chatroom_replica::transfer::{Cursor, Permit};
+use chatroom_store::replica::transfer::{Cursor, Permit};
 
 /// The size in bytes of the first answer of a large stream. It is small because the peer may have
 /// to decline the snapshot.

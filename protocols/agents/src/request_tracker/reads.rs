@@ -14,8 +14,8 @@ use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::{self, Vec};
 use chatroom_machine::{Conn, Instant};
-use chatroom_replica::subscriptions::Subscription;
-use chatroom_replica::watches::Watch;
+use chatroom_store::replica::subscriptions::Subscription;
+use chatroom_store::replica::watches::Watch;
 use chatroom_store::{Scan, ScanPage};
 
 /// Indexes over the clients with open reads. Each index has at most one entry for a client.

@@ -26,8 +26,8 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use chatroom_core::ErrorCode;
 use chatroom_machine::Conn;
-use chatroom_replica::framing;
-use chatroom_replica::sessions::with_cause;
+use chatroom_store::replica::framing;
+use chatroom_store::replica::sessions::with_cause;
 
 /// The prefix of the line that announces how many lines a reply has.
 const LINE_COUNT: &str = "@lines ";

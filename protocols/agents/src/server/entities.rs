@@ -16,7 +16,7 @@ use alloc::collections::BTreeSet;
 use alloc::string::String;
 use chatroom_core::ErrorCode;
 use chatroom_machine::Conn;
-use chatroom_replica::budget::Allowance;
+use chatroom_store::replica::budget::Allowance;
 use core::ops::Range;
 
 impl Server for Clients<'_> {

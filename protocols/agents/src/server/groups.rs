@@ -33,7 +33,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use chatroom_consensus::{Credit, PAUSE};
 use chatroom_machine::{Duration, Instant};
-use chatroom_replica::room::Room;
+use chatroom_store::replica::room::Room;
 use isolation::Parked;
 use space::DiskSpace;
 use timers::Timers;

@@ -13,7 +13,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use chatroom_consensus::Disk;
 use chatroom_machine::{Duration, Instant};
-use chatroom_replica::room::Room;
+use chatroom_store::replica::room::Room;
 
 /// How much faster than the log a checkpoint should grow. Until the checkpoint is complete, each
 /// overwritten value stays in memory.

@@ -19,7 +19,7 @@ use alloc::format;
 use alloc::string::ToString;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use chatroom_replica::room::Room;
+use chatroom_store::replica::room::Room;
 
 impl Agents {
     /// Restores the disk id, the table and the replicas from the journal at startup.

@@ -10,7 +10,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_core::{NamedGauge, Warning};
-use chatroom_replica::usage::{QUOTA_METRIC, USED_METRIC, Usage};
+use chatroom_store::replica::usage::{QUOTA_METRIC, USED_METRIC, Usage};
 
 /// The states have shrunk once they have lost an eighth of their peak, within these bounds in bytes.
 /// Returning memory pauses the server, so it is done neither often nor for much at a time.

@@ -9,7 +9,7 @@ use crate::types::Store;
 use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::vec::Vec;
-use chatroom_replica::usage::Usage;
+use chatroom_store::replica::usage::Usage;
 
 impl Bucket {
     pub(super) fn has_delays(&self) -> bool {

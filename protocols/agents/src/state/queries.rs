@@ -16,7 +16,7 @@ use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use chatroom_machine::Duration;
-use chatroom_replica::StateMachine;
+use chatroom_store::replica::StateMachine;
 use chatroom_store::{KeyValue, Scan, ScanPage};
 use core::any::Any;
 use core::hash::Hasher;

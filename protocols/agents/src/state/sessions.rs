@@ -26,7 +26,7 @@ use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::vec::Vec;
 use chatroom_core::Limits;
-use chatroom_replica::sessions::{
+use chatroom_store::replica::sessions::{
     Admission, Capacity, RequestId, Session, SessionTable, no_session,
 };
 use core::ops::Range;

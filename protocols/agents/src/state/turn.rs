@@ -23,9 +23,9 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use chatroom_core::ErrorCode;
 use chatroom_machine::Duration;
-use chatroom_replica::StateMachine;
-use chatroom_replica::sessions::RequestId;
 use chatroom_store::KeyValue;
+use chatroom_store::replica::StateMachine;
+use chatroom_store::replica::sessions::RequestId;
 
 /// Where a message comes from.
 #[derive(Clone, Copy)]

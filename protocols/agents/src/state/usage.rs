@@ -3,9 +3,9 @@
 use super::{Bucket, Scope, State};
 use crate::entities::extension::BucketExtension;
 use crate::types::{Machine, Store};
-use chatroom_paxos::OrderedChat;
-use chatroom_replica::StateMachine;
-use chatroom_replica::usage::Usage;
+use chatroom_store::OrderedChat;
+use chatroom_store::replica::StateMachine;
+use chatroom_store::replica::usage::Usage;
 
 impl Bucket {
     /// Returns how many bytes count against the quota; 0 if the agent's type has none.

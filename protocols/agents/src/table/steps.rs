@@ -9,7 +9,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use chatroom_replica::usage::Usage;
+use chatroom_store::replica::usage::Usage;
 
 /// What a server knows of the size of the agents' states.
 pub(crate) trait Sizes {

@@ -6,7 +6,7 @@ mod store;
 
 use crate::agent_type::AgentType;
 use alloc::vec::Vec;
-use chatroom_paxos::OrderedChat;
+use chatroom_store::OrderedChat;
 pub use locks::Locks;
 pub(crate) use spelling::Respelled;
 pub(crate) use store::{FRAMED, canonical_bucket, unframe};

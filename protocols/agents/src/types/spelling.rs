@@ -8,7 +8,8 @@ use super::store::{Store, canonical_bucket};
 use crate::agent::{Agent, Key};
 use crate::keys::bucket_of;
 use alloc::vec::Vec;
-use chatroom_paxos::{KeyValue, Request, StateMachine};
+use chatroom_store::KeyValue;
+use chatroom_store::replica::{Request, StateMachine};
 
 /// The old and the new bucket of a command whose key hashes differently once it is spelled
 /// canonically.

@@ -4,7 +4,6 @@
 use chatroom_core::ErrorCode;
 use chatroom_machine::Duration;
 use chatroom_paxos::{Answer, Origin, Reply, Request, StateMachine};
-use chatroom_replica::escape::to_text;
 use chatroom_replication_checker::kv::{
     Call, EXPIRY, FENCING, Judge, LEASE, LINEARIZABLE, ONCE, Operation, REPLY, Store, UNIQUE,
     Verdict, WATCH, check_linearizable,
@@ -16,6 +15,7 @@ use chatroom_sim::plan::Plan;
 use chatroom_sim::random::Choice;
 use chatroom_sim::sometimes::Sometimes;
 use chatroom_sim::subject::{AnySubject, run_seed, sweep_seed};
+use chatroom_store::replica::escape::to_text;
 use stateright::semantics::{ConsistencyTester, LinearizabilityTester, SequentialSpec};
 
 #[test]

@@ -7,12 +7,12 @@ use super::apply::Outcome;
 use super::query::Query;
 use super::update::{self, Update};
 use super::{Change, KeyValue, MAX_SIZE, unknown_command};
+use crate::replica::escape::{next_word, split_word, to_text};
 use alloc::borrow::Cow;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_machine::Duration;
-use chatroom_replica::escape::{next_word, split_word, to_text};
 
 /// How many leases one alarm ends. The rest wait for the next log entry, to keep pauses short.
 const MAX_EXPIRIES: usize = 2_048;

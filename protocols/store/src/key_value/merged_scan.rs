@@ -2,11 +2,11 @@
 
 use super::KeyValue;
 use super::query::{PAGE, Query, ReplyBuffer};
+use crate::replica::escape::to_text;
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use chatroom_replica::escape::to_text;
 use core::ops::ControlFlow;
 
 /// The bytes that a pair counts towards a page, in addition to its key and value.

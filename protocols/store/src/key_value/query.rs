@@ -2,13 +2,13 @@
 
 use super::refusal::Refusal;
 use super::{KeyValue, last_key};
+use crate::replica::escape::{escape, split_word, unescape};
+use crate::replica::numbers::{push_number, push_number_text};
+use crate::replica::watches::{ChangeLog, Watch};
 use alloc::borrow::Cow;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use chatroom_replica::escape::{escape, split_word, unescape};
-use chatroom_replica::numbers::{push_number, push_number_text};
-use chatroom_replica::watches::{ChangeLog, Watch};
 use core::ops::{ControlFlow, Range};
 
 /// The target size of one page of a `scan` or `watch` reply, in bytes.

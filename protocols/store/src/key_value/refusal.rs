@@ -5,10 +5,10 @@
 //! for each of those. Instead, every reason begins with the *tag* of its [`Refusal`]. Tags are
 //! released protocol and never change; only what follows them is for people.
 
+use crate::replica::state_machine::OLD_RULES;
 use alloc::format;
 use alloc::string::String;
 use chatroom_core::ErrorCode;
-use chatroom_replica::state_machine::OLD_RULES;
 use core::fmt::Display;
 
 /// Why a well-formed request is refused.

@@ -5,12 +5,12 @@ use super::refusal::Refusal;
 use super::update::{Lifetime, MAX_STEPS, NUMBERS, Write};
 use super::{Host, KeyValue};
 use crate::pairs::Pair;
+use crate::replica::escape::push_word;
 use alloc::collections::BTreeMap;
 use alloc::string::ToString;
 use alloc::vec;
 use alloc::vec::Vec;
 use chatroom_machine::Duration;
-use chatroom_replica::escape::push_word;
 
 /// The size up to which pairs share a command, in bytes.
 const BATCH: usize = 16 << 10;

@@ -3,7 +3,7 @@
 //! written.
 
 use super::KeyValue;
-use chatroom_replica::escape::escaped_len;
+use crate::replica::escape::escaped_len;
 
 /// The minimum number of bytes that a pair counts against the quota, which bounds the memory and
 /// snapshot size of tiny pairs. Under `Rules::V0`, a key of three bytes counts this much too, so

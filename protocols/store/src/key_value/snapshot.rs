@@ -10,9 +10,9 @@ use super::leases::{Lease, TTL_RANGE};
 use super::rules::Rules;
 use super::update::NUMBERS;
 use crate::pairs::Pair;
+use crate::replica::escape::next_word;
+use crate::replica::numbers::{number, push_number};
 use alloc::vec::Vec;
-use chatroom_replica::escape::next_word;
-use chatroom_replica::numbers::{number, push_number};
 
 /// A snapshot under `Rules::V0` begins with a number instead.
 const MAGIC: &[u8] = b"v1 ";

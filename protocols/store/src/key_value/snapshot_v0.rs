@@ -9,11 +9,11 @@ use super::KeyValue;
 use super::leases::Lease;
 use super::snapshot::{Cursor, counter};
 use crate::pairs::Pair;
+use crate::replica::escape::{next_word, push_word};
+use crate::replica::numbers::{number, push_number};
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::vec::Vec;
-use chatroom_replica::escape::{next_word, push_word};
-use chatroom_replica::numbers::{number, push_number};
 
 // The sections, in the order in which they are written.
 const PAIRS: u8 = 0;

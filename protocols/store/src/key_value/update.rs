@@ -4,11 +4,11 @@
 //! `Rules::V0` and `Rules::V1` are the old and the new version of what the store's commands do.
 
 use super::leases::TTL_RANGE;
+use crate::replica::escape::{last_word, next_word, push_word, split_word, to_text};
 use alloc::borrow::Cow;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use chatroom_replica::escape::{last_word, next_word, push_word, split_word, to_text};
 use core::ops::RangeInclusive;
 
 /// The prefix of this module's commands in the log. Stored logs contain it.

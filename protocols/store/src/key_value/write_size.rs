@@ -3,7 +3,7 @@
 
 use super::update::{self, Restore, Update, Write};
 use super::{Change, KeyValue};
-use chatroom_replica::budget::WriteSize;
+use crate::replica::budget::WriteSize;
 
 impl KeyValue {
     /// Returns the size of a request for [`execute`](Self::execute).

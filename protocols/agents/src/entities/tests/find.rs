@@ -14,7 +14,7 @@ use alloc::vec::Vec;
 use chatroom_entity_protocol::find::Find;
 use chatroom_entity_protocol::{Code, Failure, Fields};
 use chatroom_machine::Duration;
-use chatroom_replica::usage::Usage;
+use chatroom_store::replica::usage::Usage;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;

@@ -18,11 +18,11 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use chatroom_core::ErrorCode;
 use chatroom_machine::{Conn, Role};
-use chatroom_paxos::OrderedChat;
-use chatroom_replica::budget::{Allowance, LOW_DISK, refusal_for_disk};
-use chatroom_replica::framing;
-use chatroom_replica::state_machine::StateMachine;
 use chatroom_store::KeyValue;
+use chatroom_store::OrderedChat;
+use chatroom_store::replica::budget::{Allowance, LOW_DISK, refusal_for_disk};
+use chatroom_store::replica::framing;
+use chatroom_store::replica::state_machine::StateMachine;
 
 /// The error with which the server answers a request that it does not submit.
 type Refusal = (ErrorCode, String);

@@ -1,4 +1,4 @@
-//! Keeps the disks from filling up, by the rules of [`chatroom_replica::budget`]: what the
+//! Keeps the disks from filling up, by the rules of [`chatroom_store::replica::budget`]: what the
 //! checkpoints of the local replicas need, and which writes each group has room for.
 
 use super::Groups;
@@ -13,8 +13,10 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_consensus::Credit;
 use chatroom_machine::{Duration, Instant};
-use chatroom_replica::budget::{Allowance, Budget, Figures, Review, Shortage, spare_history};
-use chatroom_replica::room::Room;
+use chatroom_store::replica::budget::{
+    Allowance, Budget, Figures, Review, Shortage, spare_history,
+};
+use chatroom_store::replica::room::Room;
 
 /// How many [units](Room::unit) an import leaves for the growth that calls cause.
 const LEFT_BY_IMPORTS: usize = 3;

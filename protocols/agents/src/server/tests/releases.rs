@@ -5,7 +5,7 @@ use crate::AgentSpec;
 use crate::frame::{OLDEST_VERSION, VERSION};
 use alloc::format;
 use chatroom_core::Warning;
-use chatroom_replica::framing::push_frame;
+use chatroom_store::replica::framing::push_frame;
 
 /// Lowers the version of the messages in a hello, if these bytes have one.
 pub(super) fn lower_version(bytes: &mut [u8], version: u32) {

@@ -3,8 +3,8 @@
 use super::{Grid, spec};
 use crate::backup::import;
 use alloc::string::String;
-use chatroom_replica::framing::push_frame;
 use chatroom_store::KeyValue;
+use chatroom_store::replica::framing::push_frame;
 
 #[test]
 fn a_client_that_resumes_a_restore_learns_whether_it_is_complete() {

@@ -11,7 +11,7 @@ use super::{ISSUING_BUCKET, Outcome, Sessions, Waiters, read_session, write_sess
 use crate::codec::{Read, Write};
 use crate::keys::GroupId;
 use alloc::vec::Vec;
-use chatroom_replica::sessions::Session;
+use chatroom_store::replica::sessions::Session;
 use core::ops::Range;
 
 #[derive(Debug)]
@@ -130,7 +130,7 @@ impl Handover {
 mod tests {
     use super::*;
     use crate::agent::{Address, Origin};
-    use chatroom_replica::sessions::{Capacity, RequestId};
+    use chatroom_store::replica::sessions::{Capacity, RequestId};
 
     /// Returns whether a shard applies a request.
     fn applies(shard: &mut Sessions, session: u64, number: u64) -> bool {

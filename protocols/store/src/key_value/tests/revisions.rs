@@ -3,7 +3,7 @@
 use super::super::leases::MAX_LEASES;
 use super::updates::{ask, code, dialogue, steps, through_snapshot};
 use super::*;
-use chatroom_replica::state_machine::write_all;
+use crate::replica::state_machine::write_all;
 
 fn new_store() -> KeyValue {
     let mut store = KeyValue::default();

@@ -2,8 +2,8 @@
 
 use super::super::leases::{MAX_HELD, MAX_LEASES};
 use super::*;
+use crate::replica::Sessions;
 use alloc::collections::BTreeMap;
-use chatroom_replica::Sessions;
 use proptest::prelude::*;
 
 /// Executes a line as a server does.

@@ -14,9 +14,9 @@ use alloc::format;
 use alloc::vec::Vec;
 use chatroom_core::ErrorCode;
 use chatroom_machine::{Conn, Duration};
-use chatroom_replica::escape::to_text;
-use chatroom_replica::subscriptions::{ENDED, Subscription};
-use chatroom_replica::watches::{DEFAULT_WAIT, Watch};
+use chatroom_store::replica::escape::to_text;
+use chatroom_store::replica::subscriptions::{ENDED, Subscription};
+use chatroom_store::replica::watches::{DEFAULT_WAIT, Watch};
 
 /// How long a watch waits at another server before it is sent again. Messages between servers may
 /// be dropped, so this bounds both the delay after a loss and the life of a watch whose client has

@@ -12,7 +12,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use alloc::{format, vec};
 use chatroom_entity_protocol::{Assignment, Invocation, Origin, Task};
-use chatroom_replica::framing::push_frame;
+use chatroom_store::replica::framing::push_frame;
 use core::cell::Cell;
 
 const TOKENS: usize = 24;

@@ -3,7 +3,7 @@
 //! A subscription holds only a revision. Its next reply is built from the replicated history once
 //! its client has room for it, so a client that does not read makes nothing pile up.
 
-use crate::watches::{MAX_WAIT_MILLIS, Watch};
+use crate::replica::watches::{MAX_WAIT_MILLIS, Watch};
 use alloc::format;
 use alloc::string::String;
 use chatroom_machine::Duration;

@@ -8,12 +8,12 @@ pub use table::{
     with_cause,
 };
 
-use crate::budget::WriteSize;
-use crate::escape::to_text;
-use crate::numbers::{number, push_number};
-use crate::state_machine::{Answer, Origin, Reply, Request, StateMachine};
-use crate::usage::Usage;
-use crate::watches::ChangeLog;
+use crate::replica::budget::WriteSize;
+use crate::replica::escape::to_text;
+use crate::replica::numbers::{number, push_number};
+use crate::replica::state_machine::{Answer, Origin, Reply, Request, StateMachine};
+use crate::replica::usage::Usage;
+use crate::replica::watches::ChangeLog;
 use alloc::borrow::Cow;
 use alloc::format;
 use alloc::string::String;

@@ -7,8 +7,12 @@
 //! A client's `trim` is logged as a *whole trim*, which 0.1.6 ignores and version 1 refuses. The
 //! exception is `trim 0`, which can't cut a message, so that a full log can always be emptied.
 
-use crate::command::parse_as_text;
-use crate::value::number_text;
+use crate::replica::budget::WriteSize;
+use crate::replica::numbers::{number, number_text, push_number, push_number_text, whole_number};
+use crate::replica::state_machine::{
+    Answer, Consistency, OLD_RULES, Origin, Reply, Request, StateMachine, parse_as_text,
+};
+use crate::replica::usage::Usage;
 use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::String;
@@ -16,12 +20,6 @@ use alloc::vec::Vec;
 use chatroom_core::ErrorCode;
 use chatroom_core::units::{EXPECTED_SIZE, parse_size};
 use chatroom_machine::Role;
-use chatroom_replica::budget::WriteSize;
-use chatroom_replica::numbers::{number, push_number, push_number_text, whole_number};
-use chatroom_replica::state_machine::{
-    Answer, Consistency, OLD_RULES, Origin, Reply, Request, StateMachine,
-};
-use chatroom_replica::usage::Usage;
 use core::cmp::Ordering;
 use core::hash::{Hash, Hasher};
 
@@ -475,7 +473,7 @@ impl StateMachine for OrderedChat {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use chatroom_replica::state_machine::snapshot_of;
+    use crate::replica::state_machine::snapshot_of;
     use proptest::collection::vec;
     use proptest::prelude::*;
 

@@ -14,7 +14,7 @@ mod shortage;
 
 pub use shortage::Shortage;
 
-use crate::room::Room;
+use crate::replica::room::Room;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;

@@ -81,6 +81,14 @@ fn digits(mut number: u64) -> ([u8; 21], usize) {
     (digits, first)
 }
 
+/// Parses a number in a text like [`number`].
+pub fn number_text(text: &mut &str) -> Option<u64> {
+    let mut rest = text.as_bytes();
+    let number = number(&mut rest)?;
+    *text = &text[text.len() - rest.len()..];
+    Some(number)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,6 +1,6 @@
 //! The rules that a replica follows on top of a consensus log. Two protocols host replicas:
 //! `chatroom-paxos` runs one replica group, and `chatroom-agents` runs many. Each has its own
-//! messages and files, and both take their rules from this crate, which does no I/O.
+//! messages and files, and both take their rules from this module.
 //!
 //! A service implements [`StateMachine`]. The modules serve those two *hosts*, the key-value store
 //! and the command lines.
@@ -15,12 +15,6 @@
 //!   `protocols/consensus/src/checksum.rs`.
 //! - **Applying entries.** Each crate has its own loop for that, because nearly every line of the
 //!   loop depends on the crate's own encoding or state.
-#![no_std]
-#![deny(clippy::float_arithmetic)]
-
-extern crate alloc;
-#[cfg(test)]
-extern crate std;
 
 pub mod budget;
 pub mod compaction;

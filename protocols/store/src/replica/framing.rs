@@ -1,8 +1,8 @@
 //! Decodes clients' length-prefixed frames. Any word in a frame may be written `LENGTH-BYTES`: its
 //! length in decimal, a hyphen, and its raw bytes.
 
-use crate::escape::{HYPHEN, push_word};
-use crate::numbers::push_number;
+use crate::replica::escape::{HYPHEN, push_word};
+use crate::replica::numbers::push_number;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -84,7 +84,7 @@ pub fn decode_into(mut frame: &[u8], line: &mut Vec<u8>) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::escape::last_word;
+    use crate::replica::escape::last_word;
     use proptest::prelude::*;
 
     #[test]

@@ -7,7 +7,7 @@
 //! A client resumes at another server from the last revision that it was told. So while other keys
 //! change, the host [reports progress](Watches::take_progress) before that revision is discarded.
 
-use crate::escape::{escape, unescape};
+use crate::replica::escape::{escape, unescape};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;

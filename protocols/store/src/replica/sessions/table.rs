@@ -1,7 +1,7 @@
 //! The table of client sessions, with which a retried request takes effect only once. It has the
 //! last request of each session, the reply to that request, and the order of eviction.
 
-use crate::numbers::number;
+use crate::replica::numbers::number;
 use alloc::borrow::Cow;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;

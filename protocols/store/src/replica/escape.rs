@@ -5,7 +5,7 @@
 //! Line-based clients understand only escaped words. Escaped text contains no
 //! newline, so a newline always starts a length-prefixed word.
 
-use crate::numbers::{number, push_number};
+use crate::replica::numbers::{number, push_number};
 use alloc::borrow::Cow;
 use alloc::string::String;
 use alloc::vec::Vec;

@@ -5,10 +5,10 @@
 //! meaning of its commands. They have versions, so that a stored log keeps its meaning when a later
 //! release changes them.
 
-use crate::budget::WriteSize;
-use crate::escape::to_text;
-use crate::usage::Usage;
-use crate::watches::ChangeLog;
+use crate::replica::budget::WriteSize;
+use crate::replica::escape::to_text;
+use crate::replica::usage::Usage;
+use crate::replica::watches::ChangeLog;
 use alloc::borrow::Cow;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -26,7 +26,7 @@ pub const OLD_RULES: &str = "not every server supports this command yet";
 ///
 /// Commands and snapshots are bytes, and queries are text. This service adds numbers:
 /// ```
-/// use chatroom_replica::{Answer, Origin, Request, Consistency, Reply, StateMachine};
+/// use chatroom_store::replica::{Answer, Origin, Request, Consistency, Reply, StateMachine};
 ///
 /// #[derive(Clone, Debug, Default, Hash)]
 /// struct Sum(u64);
@@ -414,7 +414,7 @@ pub enum Reply {
     /// many were skipped.
     ///
     /// `COMMAND` is the raw log entry, so this does not suit a service wrapped in
-    /// [`Sessions`](crate::Sessions), which adds a header.
+    /// [`Sessions`](crate::replica::Sessions), which adds a header.
     Delivered,
 }
 
@@ -452,4 +452,18 @@ pub fn snapshot_of(machine: &impl StateMachine) -> String {
     let mut bytes = Vec::new();
     write_all(machine, &mut bytes);
     to_text(&bytes).into_owned()
+}
+
+/// Parses a line for a service whose requests are text.
+///
+/// # Errors
+/// Those of `parse`.
+pub fn parse_as_text(
+    line: &[u8],
+    parse: impl Fn(&str) -> Result<Request<'_>, String>,
+) -> Result<Request<'_>, String> {
+    match to_text(line) {
+        Cow::Borrowed(line) => parse(line),
+        Cow::Owned(line) => parse(&line).map(Request::into_owned),
+    }
 }

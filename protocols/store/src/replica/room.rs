@@ -42,7 +42,7 @@ impl Room {
     }
 
     /// Like [`missing`](Self::missing), for a checkpoint that shortens the log. Waiting only makes
-    /// that harder, so it needs less: the log [runs out of credit](crate::budget::Review::credit) instead.
+    /// that harder, so it needs less: the log [runs out of credit](crate::replica::budget::Review::credit) instead.
     #[must_use]
     pub fn missing_to_compact(self, size: u64) -> u64 {
         let needed = size.saturating_add(self.reserve(size) / 8 + self.unit / 4);
