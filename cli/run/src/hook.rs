@@ -1,12 +1,12 @@
 //! Turns the gateway's questions to the application's hook into tasks for the pool.
 
 use crate::connection::ConnectionId;
+use crate::http::Reply;
 use crate::pool::Claim;
 use crate::task::Task;
 use chatroom_entity_protocol::{
     self as protocol, Code, Effect, Invocation, Lineage, Origin, Report, TaskId,
 };
-use chatroom_http::Reply;
 use std::collections::BTreeMap;
 
 /// Stands for the gateway in a [`Claim`]. No connection has this id.

@@ -11,6 +11,7 @@ mod children;
 mod connection;
 mod folder;
 mod hook;
+pub mod http;
 mod inbox;
 mod init;
 mod options;

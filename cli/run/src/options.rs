@@ -57,7 +57,7 @@ pub struct Options {
     #[arg(long, hide = true, exclusive = true)]
     pub(crate) reaper: bool,
     #[command(flatten)]
-    pub(crate) http: chatroom_http::Options,
+    pub(crate) http: crate::http::Options,
     #[command(flatten)]
     pub(crate) https: HttpsOptions,
     #[command(flatten)]

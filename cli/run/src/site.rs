@@ -1,10 +1,10 @@
 //! Which servers a supervisor works for, and how it and its HTTP gateway reach them.
 
+use crate::http::Https;
 use crate::options::{AttachOptions, Options};
 use chatroom_client::{Config, Tls};
 use chatroom_host::failure::Failure;
 use chatroom_host::parts::watch_credentials;
-use chatroom_http::Https;
 use chatroom_serve::{ClientAddresses, GridFile, Serve};
 use chatroom_tls::{Credentials, Files, Holder, Identity, Role};
 use clap::{Args, Command};

@@ -4,6 +4,7 @@ use crate::background_tasks::{self, BackgroundTasks};
 use crate::children::{self, Children};
 use crate::connection::{Connection, Target};
 use crate::folder::Folder;
+use crate::http::{Application, Gateway, Reply};
 use crate::inbox::Inbox;
 use crate::init;
 use crate::options::Options;
@@ -21,7 +22,6 @@ use chatroom_host::metrics::serve_collectors;
 use chatroom_host::output::{print_line, shell_path, shell_word};
 use chatroom_host::parts::SupervisorCertificate;
 use chatroom_host::process::LIMITS;
-use chatroom_http::{Application, Gateway, Reply};
 use chatroom_manifest::Manifest;
 use chatroom_tls::{Credentials, Files, Identity};
 use std::hash::{BuildHasher, RandomState};
@@ -165,7 +165,7 @@ pub fn run(
         supervisor.servers = Servers::new(folder, options, &children);
     }
     let site = &supervisor.site;
-    let gateway = chatroom_http::start(
+    let gateway = crate::http::start(
         &options.http.with_application(application),
         site.config.clone(),
         site.https(options),

@@ -1,6 +1,6 @@
 #![no_main]
-//! See `cli/http/src/fuzz.rs`.
+//! See `cli/run/src/http/fuzz.rs`.
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
-    let _responses = chatroom_http::fuzz::http_requests(data);
+    let _responses = chatroom_run::http::fuzz::http_requests(data);
 });

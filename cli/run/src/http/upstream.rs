@@ -1,7 +1,7 @@
 //! The gateway's connections to servers. The client library's `Session` decides when to retry
 //! and to fail over; this file only does its I/O.
 
-use crate::stream::Socket;
+use crate::http::stream::Socket;
 use chatroom_client::entities::sans_io::{Dial, Outcome, Request, Session, Step, notice};
 use chatroom_client::entities::{Code, Error};
 use chatroom_client::{Config, Tls};

@@ -5,7 +5,6 @@
 //! One thread serves all HTTP connections and one connection to a server, so requests that arrive
 //! together reach the server in one write. The gateway stores nothing.
 
-#![cfg(unix)]
 #![allow(unexpected_cfgs, reason = "cargo-fuzz sets `fuzzing`")]
 
 mod application;

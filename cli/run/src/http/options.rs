@@ -1,7 +1,7 @@
 //! The gateway's command-line options.
 
-use crate::Application;
-use crate::cors::parse_origin;
+use crate::http::Application;
+use crate::http::cors::parse_origin;
 use chatroom_core::units::parse_duration;
 use chatroom_tls::rustls::pki_types::DnsName;
 use std::io;

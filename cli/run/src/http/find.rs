@@ -3,9 +3,9 @@
 //! A query has only text, and an index compares JSON. So each value is read as the [`Kind`] of its
 //! field, which the OpenAPI document also states.
 
-use crate::application::{Action, Question};
-use crate::response::{self, Failure, Response};
-use crate::routes::{Site, parameters};
+use crate::http::application::{Action, Question};
+use crate::http::response::{self, Failure, Response};
+use crate::http::routes::{Site, parameters};
 use chatroom_client::entities::sans_io::{Outcome, Request, parse_found};
 use chatroom_client::entities::{Code, Comparison, Error, Find, Page};
 use chatroom_entity_protocol::limits::MAX_PAGE;

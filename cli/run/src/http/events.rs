@@ -8,10 +8,10 @@
 //!
 //! A subscriber is admitted again and again, so that it ends with its user's login.
 
-use crate::application::{Action, Question};
-use crate::origin::header;
-use crate::response::{self, Body, Failure, Response};
-use crate::routes::Site;
+use crate::http::application::{Action, Question};
+use crate::http::origin::header;
+use crate::http::response::{self, Body, Failure, Response};
+use crate::http::routes::Site;
 use bytes::Bytes;
 use chatroom_client::entities::sans_io::{EVENTS_WAIT, MAX_OPEN, Request, advance};
 use chatroom_client::entities::{Code, Error, Event, Position};

@@ -1,9 +1,9 @@
 //! The body of the fuzz target `http_requests`: one connection's bytes, served without sockets.
 
-use crate::client::Client;
-use crate::routes::Site;
-use crate::upstream::Upstream;
-use crate::{Application, Options, Reply, block_on};
+use crate::http::client::Client;
+use crate::http::routes::Site;
+use crate::http::upstream::Upstream;
+use crate::http::{Application, Options, Reply, block_on};
 use chatroom_client::Config;
 use chatroom_entity_protocol::{Code, Outcome};
 use chatroom_manifest::Manifest;

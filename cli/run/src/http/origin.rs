@@ -1,7 +1,7 @@
 //! Keeps foreign web pages out. Any page can make a browser send requests to this machine, with the
 //! user's client certificate if there is one. But the browser, not the page, sets these headers.
 
-use crate::response::Failure;
+use crate::http::response::Failure;
 use chatroom_client::entities::Code;
 use hyper::HeaderMap;
 use hyper::header::{HOST, HeaderName, ORIGIN};

@@ -3,12 +3,12 @@
 //! A call must not lose its connection without a response: a browser would silently send it again,
 //! and it would take effect twice.
 
-use crate::events::COMMENT;
-use crate::metrics::Counted;
-use crate::probe::{Probe, Probed};
-use crate::response::{Body, Failure, Response};
-use crate::routes::{Site, decode};
-use crate::stream::Socket;
+use crate::http::events::COMMENT;
+use crate::http::metrics::Counted;
+use crate::http::probe::{Probe, Probed};
+use crate::http::response::{Body, Failure, Response};
+use crate::http::routes::{Site, decode};
+use crate::http::stream::Socket;
 use bytes::Bytes;
 use chatroom_client::entities::Code;
 use chatroom_tls::Role;
@@ -188,8 +188,8 @@ impl Client {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::upstream::Upstream;
-    use crate::{Application, Options, block_on};
+    use crate::http::upstream::Upstream;
+    use crate::http::{Application, Options, block_on};
     use chatroom_client::Config;
     use clap::{Args, Command, FromArgMatches};
     use futures_lite::future::{pending, poll_once};

@@ -1,17 +1,17 @@
 //! Maps each request to a call, a search, an event stream or a file, and checks that its sender may
 //! have it.
 
-use crate::application::{Application, Question};
-use crate::cors::Origins;
-use crate::events::Feeds;
-use crate::files::Directory;
-use crate::metrics::{Labels, Metrics, Observation};
-use crate::origin::{check_host, check_origin};
-use crate::response::{self, Body, Failure, Response};
-use crate::tls::{Certificates, Https};
-use crate::unsent::Unsent;
-use crate::upstream::Upstream;
-use crate::{Options, arguments, calls, connections, events, find, merged, openapi};
+use crate::http::application::{Application, Question};
+use crate::http::cors::Origins;
+use crate::http::events::Feeds;
+use crate::http::files::Directory;
+use crate::http::metrics::{Labels, Metrics, Observation};
+use crate::http::origin::{check_host, check_origin};
+use crate::http::response::{self, Body, Failure, Response};
+use crate::http::tls::{Certificates, Https};
+use crate::http::unsent::Unsent;
+use crate::http::upstream::Upstream;
+use crate::http::{Options, arguments, calls, connections, events, find, merged, openapi};
 use bytes::Bytes;
 use chatroom_client::entities::sans_io::{Outcome, Request};
 use chatroom_client::entities::{Code, Error};

@@ -4,8 +4,8 @@
 //! Nothing is admitted by default: not before the manifest is known, not if the hook gives no
 //! answer, and not if new code has lost the hook.
 
-use crate::metrics::Metrics;
-use crate::response::Failure;
+use crate::http::metrics::Metrics;
+use crate::http::response::Failure;
 use chatroom_client::entities::Code;
 use chatroom_entity_protocol::limits::MAX_NAME;
 use chatroom_entity_protocol::{self as protocol, Outcome};
@@ -262,7 +262,7 @@ mod tests {
             test.await;
             Ok(())
         };
-        crate::block_on(test).unwrap();
+        crate::http::block_on(test).unwrap();
     }
 
     #[test]

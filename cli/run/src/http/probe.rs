@@ -3,7 +3,7 @@
 //! Only output tells, since a closed socket answers that with a reset. Every response begins with
 //! the same byte, so that byte can be sent before the rest is known.
 
-use crate::stream::Socket;
+use crate::http::stream::Socket;
 use std::cell::Cell;
 use std::io::{self, IoSlice};
 use std::pin::Pin;

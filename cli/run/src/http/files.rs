@@ -4,7 +4,7 @@
 //! One that contains the application or the working directory, as with `--static .`, also holds
 //! credentials and what handlers write, and is refused.
 
-use crate::response::{self, Body, Failure, Response};
+use crate::http::response::{self, Body, Failure, Response};
 use bytes::Bytes;
 use chatroom_client::entities::Code;
 use hyper::header::{CONTENT_SECURITY_POLICY, HeaderName};

@@ -6,10 +6,10 @@
 //!
 //! `POST /events` has the query as its body, since proxies refuse long URLs.
 
-use crate::arguments;
-use crate::events::{self, Batch, COMMENT, KEEP_ALIVE, RETRY, Start, Subscriber};
-use crate::response::{Body, Failure, Response};
-use crate::routes::{Site, parameters, parse_form};
+use crate::http::arguments;
+use crate::http::events::{self, Batch, COMMENT, KEEP_ALIVE, RETRY, Start, Subscriber};
+use crate::http::response::{Body, Failure, Response};
+use crate::http::routes::{Site, parameters, parse_form};
 use bytes::Bytes;
 use chatroom_client::entities::Code;
 use futures_lite::{StreamExt, stream};

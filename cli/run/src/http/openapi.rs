@@ -4,7 +4,7 @@
 //! generated clients would wait for the end of the response. So is `Idempotency-Key`: a value's
 //! validity depends on earlier calls, which no schema can state.
 
-use crate::find::OPTIONS;
+use crate::http::find::OPTIONS;
 use chatroom_entity_protocol::limits::{MAX_NAME, MAX_PAGE};
 use chatroom_manifest::{Handler, Index, Kind, Manifest};
 use serde_json::{Map, Value, json};

@@ -1,10 +1,10 @@
 //! Calls, and the results of those for which their client has not waited.
 
-use crate::application::{Action, Question};
-use crate::arguments;
-use crate::origin::header;
-use crate::response::{self, Failure, Response};
-use crate::routes::Site;
+use crate::http::application::{Action, Question};
+use crate::http::arguments;
+use crate::http::origin::header;
+use crate::http::response::{self, Failure, Response};
+use crate::http::routes::Site;
 use chatroom_client::entities::Code;
 use chatroom_client::entities::sans_io::{MAX_ARGUMENTS, Request, random_id};
 use chatroom_entity_protocol::without_marks;

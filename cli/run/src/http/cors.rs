@@ -1,6 +1,6 @@
 //! Lets pages of the origins in `--http-origin` use the gateway, with their users' cookies.
 
-use crate::response::{self, Body, Response};
+use crate::http::response::{self, Body, Response};
 use hyper::header::{self, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, Method, StatusCode, Uri};

@@ -1,7 +1,7 @@
 //! HTTPS: the renewal of the gateway's certificate, and the role, revocation and expiry of clients'.
 
-use crate::response::Failure;
-use crate::stream::Socket;
+use crate::http::response::Failure;
+use crate::http::stream::Socket;
 use chatroom_client::Tls;
 use chatroom_client::entities::Code;
 use chatroom_tls::rustls::pki_types::CertificateDer;

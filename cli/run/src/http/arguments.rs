@@ -1,7 +1,7 @@
 //! Reads a request's body, and turns it into a call's arguments.
 
-use crate::response::Failure;
-use crate::routes::Site;
+use crate::http::response::Failure;
+use crate::http::routes::Site;
 use chatroom_client::entities::Code;
 use chatroom_entity_protocol::limits::MAX_DEPTH;
 use hyper::StatusCode;

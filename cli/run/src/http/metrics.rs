@@ -3,7 +3,7 @@
 //! Neither holds text that a client has chosen. Keys, queries and headers may be secrets, and made-up
 //! names would add series without bound, so a type or a handler is named only if the code declares it.
 
-use crate::tls::Certificates;
+use crate::http::tls::Certificates;
 use chatroom_manifest::Manifest;
 use hyper::{Method, StatusCode};
 use prometheus_client::collector::Collector;

@@ -1,9 +1,9 @@
 //! Accepting, limiting and closing HTTP connections.
 
-use crate::client::Client;
-use crate::metrics::Counted;
-use crate::routes::Site;
-use crate::stream::WriteTimeout;
+use crate::http::client::Client;
+use crate::http::metrics::Counted;
+use crate::http::routes::Site;
+use crate::http::stream::WriteTimeout;
 use chatroom_tls::Role;
 use futures_lite::future::{or, pending};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
