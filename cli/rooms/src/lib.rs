@@ -20,13 +20,15 @@
 //! ```
 //!
 //! A [`Session`] is a sans-I/O client. It tracks who is present and what was said, and resends and
-//! deduplicates so that each message of its local users is shown once.
+//! deduplicates so that each message of its local users is shown once. The module [`irc`] presents
+//! the rooms to IRC clients.
 #![no_std]
 
 extern crate alloc;
 
 mod continuity;
 mod failure_detector;
+pub mod irc;
 mod line;
 mod message;
 mod session;

@@ -1,9 +1,13 @@
 //! Handles `PRIVMSG` and `NOTICE`.
 
-use crate::gateway::Gateway;
-use crate::line::{Line, chunks, plain};
-use chatroom_rooms::{MAX_TEXT_LEN, Manner, Room, Text, Verb};
-use std::collections::BTreeSet;
+use crate::irc::gateway::Gateway;
+use crate::irc::line::{Line, chunks, plain};
+use crate::{MAX_TEXT_LEN, Manner, Room, Text, Verb};
+use alloc::borrow::ToOwned;
+use alloc::collections::BTreeSet;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec;
 
 /// The maximum number of rooms that one `PRIVMSG` or `NOTICE` may address.
 pub(crate) const MAX_TARGETS: usize = 10;

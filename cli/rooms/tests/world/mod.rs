@@ -1,12 +1,12 @@
 //! A gateway with a simulated grid. [`Checked`] verifies the contract of machines.
 #![allow(dead_code, reason = "each test uses a part")]
 
-use chatroom_irc::{CLIENTS, Config, Gateway};
 use chatroom_machine::{
     Action, Checked, Checks, Conn, Dialled, Duration, Halt, Incoming, Instant, Machine, Rights,
     Role,
 };
 use chatroom_rooms::Time;
+use chatroom_rooms::irc::{CLIENTS, Config, Gateway};
 
 /// When the machine falls asleep.
 pub(crate) const ASLEEP: Instant = Instant::from_micros(3_600_000_000);

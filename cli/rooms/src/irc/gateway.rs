@@ -3,17 +3,21 @@
 //!
 //! The *session* is the gateway's client of the chat, through which all its IRC users speak.
 
-use crate::client::Client;
-use crate::conns::Conns;
-use crate::relay::RemoteUser;
-use crate::times::Times;
+use crate::irc::client::Client;
+use crate::irc::conns::Conns;
+use crate::irc::relay::RemoteUser;
+use crate::irc::times::Times;
+use crate::{Person, Session, Text, Time, Verb};
+use alloc::borrow::ToOwned;
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
 use chatroom_machine::{
     Action, ApiMisuse, Conn, Dialled, Disconnect, Duration, Event, Halt, Incoming, Instant, Level,
     ListenerId, Machine, Refused, RemoteId, Rights, Timeout,
 };
-use chatroom_rooms::{Person, Session, Text, Time, Verb};
-use std::collections::BTreeMap;
-use std::fmt;
+use core::fmt;
 
 /// The listener for IRC clients.
 pub const CLIENTS: ListenerId = ListenerId(0);
@@ -219,7 +223,7 @@ impl Gateway {
             };
             grid.input.extend_from_slice(&line[..line.len().min(room)]);
             if ends {
-                let line = std::mem::take(&mut grid.input);
+                let line = core::mem::take(&mut grid.input);
                 let line = String::from_utf8_lossy(&line);
                 self.session.handle_line(self.time(), &line);
                 self.relay();
@@ -291,7 +295,7 @@ impl Gateway {
             self.conns.close(conn);
         }
         if let Some(grid) = self.grid.as_ref().filter(|grid| grid.is_connected) {
-            let output = std::mem::take(self.session.output());
+            let output = core::mem::take(self.session.output());
             self.conns.write(grid.conn, &output);
         }
         if let Some(deadline) = self.shutdown_deadline {
@@ -343,7 +347,7 @@ impl Machine for Gateway {
 
     fn handle_start(&mut self, now: Instant) {
         self.set_now(now);
-        if !std::mem::replace(&mut self.started, true) && !self.halted {
+        if !core::mem::replace(&mut self.started, true) && !self.halted {
             self.dial();
         }
     }
@@ -458,7 +462,7 @@ impl Machine for Gateway {
         if self.is_grid(conn) {
             self.disconnect_grid();
         } else if let Some(client) = self.clients.get_mut(&conn.slot()) {
-            if std::mem::replace(&mut client.finished, true) {
+            if core::mem::replace(&mut client.finished, true) {
                 return Err(ApiMisuse::WrongState);
             }
             match loss {

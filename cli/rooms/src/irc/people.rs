@@ -1,11 +1,15 @@
 //! Answers the queries of IRC clients about people and rooms.
 
-use crate::client::Client;
-use crate::gateway::Gateway;
-use crate::line::{Line, matches, plain};
-use crate::relay::SERVER_NAME;
-use chatroom_rooms::Room;
-use std::collections::BTreeSet;
+use crate::Room;
+use crate::irc::client::Client;
+use crate::irc::gateway::Gateway;
+use crate::irc::line::{Line, matches, plain};
+use crate::irc::relay::SERVER_NAME;
+use alloc::borrow::ToOwned;
+use alloc::collections::BTreeSet;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
 
 /// The number of nicks per line of `NAMES`. This many fit, even with their servers' ids.
 const NAMES: usize = 12;

@@ -1,11 +1,14 @@
 //! Handles the commands of IRC clients. A `slot` is the index of a client's connection.
 
-use crate::gateway::Gateway;
-use crate::line::{Line, plain};
-use crate::registration::{features, version};
-use crate::relay::SERVER_NAME;
+use crate::irc::gateway::Gateway;
+use crate::irc::line::{Line, plain};
+use crate::irc::registration::{features, version};
+use crate::irc::relay::SERVER_NAME;
+use crate::{MAX_ROOMS, Room, Text, Verb};
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
 use chatroom_machine::{Rights, Role};
-use chatroom_rooms::{MAX_ROOMS, Room, Text, Verb};
 
 /// The number of past messages for a client that enters a room, has `server-time`, and cannot
 /// request history.

@@ -17,7 +17,7 @@
 //! could not detect a wrong number.
 //!
 //! ```
-//! use chatroom_irc::{Config, Gateway};
+//! use chatroom_rooms::irc::{Config, Gateway};
 //! use chatroom_rooms::Time;
 //!
 //! // A real gateway uses the time of day.

@@ -1,11 +1,15 @@
 //! Relays events of the grid to IRC clients.
 
-use crate::Gateway;
-use crate::client::Client;
-use crate::line::{MAX_LINE, Tags, chunks};
-use chatroom_rooms::{Event, LeaveReason, Line, Manner, Name, Person, Room, SessionEvent, Verb};
+use crate::irc::Gateway;
+use crate::irc::client::Client;
+use crate::irc::line::{MAX_LINE, Tags, chunks};
+use crate::{Event, LeaveReason, Line, Manner, Name, Person, Room, SessionEvent, Verb};
+use alloc::borrow::ToOwned;
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
 use crc::{CRC_32_ISCSI, Crc, Table};
-use std::collections::{BTreeMap, BTreeSet};
 
 /// The gateway's name as an IRC server.
 pub(crate) const SERVER_NAME: &str = "irc.chatroom";

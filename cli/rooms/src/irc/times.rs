@@ -1,7 +1,8 @@
 //! Assigns the `server-time` timestamps that IRC clients see on messages.
 
-use chatroom_rooms::{Line, MAX_LINES, Time};
-use std::collections::VecDeque;
+use crate::{Line, MAX_LINES, Time};
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
 
 /// How long a message may take from its sender, in milliseconds. If it seems to take longer, or
 /// arrives before it was sent, the sender's clock counts as wrong, and the time of arrival is used.
@@ -51,7 +52,7 @@ impl Times {
     /// gets the latest possible one: that of the next message from a person. So a client that asks
     /// for everything after a timestamp that it saw earlier misses nothing.
     pub(crate) fn handle_replayed<'a>(&mut self, now: Time, lines: impl Iterator<Item = &'a Line>) {
-        if std::mem::replace(&mut self.has_replayed, true) {
+        if core::mem::replace(&mut self.has_replayed, true) {
             return;
         }
         self.next = 0;

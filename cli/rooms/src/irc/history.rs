@@ -1,9 +1,12 @@
 //! `CHATHISTORY`: past messages of a room, in the order in which they were received.
 
-use crate::Gateway;
-use crate::line::Tags;
-use crate::relay::{Message, SERVER_NAME};
-use chatroom_rooms::{Line, Room, Time};
+use crate::irc::Gateway;
+use crate::irc::line::Tags;
+use crate::irc::relay::{Message, SERVER_NAME};
+use crate::{Line, Room, Time};
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
 
 /// The maximum number of messages per request.
 pub(crate) const MAX_MESSAGES: usize = 100;

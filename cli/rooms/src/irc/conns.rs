@@ -1,10 +1,12 @@
 //! The connections of the gateway: handles, unsent output, and the actions for the driver, which
 //! owns the sockets.
 
-use crate::GatewayEvent;
-use crate::line::truncate;
+use crate::irc::GatewayEvent;
+use crate::irc::line::truncate;
+use alloc::collections::VecDeque;
+use alloc::format;
+use alloc::vec::Vec;
 use chatroom_machine::{Action, ApiMisuse, Conn};
-use std::collections::VecDeque;
 
 #[derive(Debug, Default)]
 struct Slot {

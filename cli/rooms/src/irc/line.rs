@@ -1,6 +1,9 @@
 //! Parses IRC lines, and splits texts to their maximum length.
 
-use chatroom_rooms::Time;
+use crate::Time;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
 
 /// The maximum length of a line without tags, in bytes, including the line ending.
 pub(crate) const MAX_LINE: usize = 512;
@@ -130,7 +133,7 @@ impl Tags {
 
 /// Splits `text` into chunks of at most `most` bytes, at character boundaries.
 pub(crate) fn chunks(mut text: &str, most: usize) -> impl Iterator<Item = &str> {
-    std::iter::from_fn(move || {
+    core::iter::from_fn(move || {
         let ends = (1..=text.len().min(most)).rev();
         let end = ends.into_iter().find(|&end| text.is_char_boundary(end))?;
         let (chunk, rest) = text.split_at(end);
@@ -155,7 +158,7 @@ pub(crate) fn plain(text: &str) -> String {
                 continue;
             }
         };
-        let code = |characters: &mut std::iter::Peekable<std::str::Chars<'_>>| {
+        let code = |characters: &mut core::iter::Peekable<core::str::Chars<'_>>| {
             (0..digits)
                 .take_while(|_| characters.next_if(is_digit).is_some())
                 .count()
@@ -173,6 +176,8 @@ pub(crate) fn plain(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use alloc::borrow::ToOwned;
+    use alloc::vec;
 
     fn parse(line: &str) -> (String, Vec<&str>) {
         let line = Line::parse(line).expect("it has a command");

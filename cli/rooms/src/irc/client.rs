@@ -1,9 +1,12 @@
 //! An IRC client: its registration, its rooms and its rate limit.
 
-use crate::line::{MAX_TAGGED_LINE, Tags, is_too_long};
+use crate::irc::line::{MAX_TAGGED_LINE, Tags, is_too_long};
+use crate::{Name, Room};
+use alloc::borrow::ToOwned;
+use alloc::collections::BTreeSet;
+use alloc::string::String;
+use alloc::vec::Vec;
 use chatroom_machine::{Conn, Duration, Instant, Rights};
-use chatroom_rooms::{Name, Room};
-use std::collections::BTreeSet;
 
 /// The number of lines that a client may send at once.
 pub(crate) const BURST: u32 = 40;
@@ -155,7 +158,7 @@ impl Client {
                 return None;
             };
             let line: Vec<u8> = self.input.drain(..=end).collect();
-            if std::mem::take(&mut self.skipping) {
+            if core::mem::take(&mut self.skipping) {
                 continue;
             }
             self.allowance -= 1;
@@ -171,12 +174,13 @@ impl Client {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use alloc::vec;
 
     #[test]
     fn lines_are_rate_limited_and_overlong_ones_skipped() {
         let mut client = Client::new(Conn::new(0, 0), Instant::ZERO);
         client.input = b"PING a\r\n".repeat(BURST as usize + 9);
-        let mut read = |now| std::iter::from_fn(|| client.next_line(now)).count();
+        let mut read = |now| core::iter::from_fn(|| client.next_line(now)).count();
         assert_eq!(read(Instant::ZERO), BURST as usize);
         assert_eq!(read(Instant::ZERO + REFILL.times(3)), 3);
         client.input = vec![b'x'; MAX_TAGGED_LINE + 1];

@@ -1,12 +1,16 @@
 //! Handles the registration of IRC clients: capabilities, nicks and names.
 
-use crate::client::Capabilities;
-use crate::gateway::{Gateway, GatewayEvent};
-use crate::history::MAX_MESSAGES;
-use crate::line::{Line, plain};
-use crate::messages::MAX_TARGETS;
-use crate::relay::SERVER_NAME;
-use chatroom_rooms::{MAX_NAME_LEN, MAX_ROOM_LEN, MAX_ROOMS, Name, Verb};
+use crate::irc::client::Capabilities;
+use crate::irc::gateway::{Gateway, GatewayEvent};
+use crate::irc::history::MAX_MESSAGES;
+use crate::irc::line::{Line, plain};
+use crate::irc::messages::MAX_TARGETS;
+use crate::irc::relay::SERVER_NAME;
+use crate::{MAX_NAME_LEN, MAX_ROOM_LEN, MAX_ROOMS, Name, Verb};
+use alloc::borrow::ToOwned;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
 
 /// The maximum length of a real name, in characters. The rest is dropped.
 const MAX_REAL_NAME_LEN: usize = 100;
