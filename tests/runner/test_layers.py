@@ -1,11 +1,16 @@
-"""Tests that the light crates stay light: each may depend only on the layers below it."""
+"""Tests that a folder is a layer, and that the light crates stay light."""
 
+import json
 import subprocess
 import unittest
+from pathlib import Path
 
 from tests.runner import cargo, suites
 from tests.runner.cargo import ROOT
 
+# The lines of the picture in docs/internals/architecture.md that have crates. The root's crate is in src.
+LAYERS = [["core"], ["driver"], ["runtime-std", "runtime-smol", "sim"], ["protocols"], ["cli"], ["src"],
+          ["examples", "tests", "tools"]]
 SIMULATION = {"core", "machine", "sim", "simulation", "storage"}
 REPLICATION = {"chain", "chat", "chat-world", "replication-checker", "commit", "consensus", "paxos", "store"}
 HOST = {"core", "driver", "host", "machine", "record", "runtime-smol", "runtime-std", "storage"}
@@ -24,7 +29,28 @@ def built_for(package, edges="normal,build"):
     return {name.removeprefix("chatroom-") for name in ours}, names - ours
 
 
+def layer(folder):
+    top = (*Path(folder).relative_to(ROOT).parts, "src")[0]
+    return next(number for number, folders in enumerate(LAYERS) if top in folders)
+
+
 class Layers(unittest.TestCase):
+    def test_a_crate_depends_only_on_its_own_layer_and_those_above(self):
+        """So the core, the driver, the runtimes and the simulator know none of our protocols."""
+        command = ["cargo", "metadata", "--locked", "--no-deps", "--format-version=1"]
+        packages = json.loads(subprocess.check_output(command, cwd=ROOT))["packages"]
+        edges = [(package["name"], layer(Path(package["manifest_path"]).parent), needed["name"], layer(needed["path"]))
+                 for package in packages for needed in package["dependencies"]
+                 if "path" in needed and needed["kind"] != "dev"]
+        self.assertIn(("chatroom-chat", 3, "chatroom-core", 0), edges)
+        self.assertEqual([(name, needed) for name, own, needed, other in edges if other > own], [])
+
+    def test_the_picture_shows_these_layers(self):
+        picture = (ROOT / "docs/internals/architecture.md").read_text().split("```")[1]
+        lines = [[word.removesuffix("/") for word in line.split() if word.endswith("/")] for line in picture.splitlines()]
+        folders = {folder for layer in LAYERS for folder in layer}
+        self.assertEqual([known for line in lines if (known := [each for each in line if each in folders])], LAYERS)
+
     def test_a_simulation_needs_no_sockets_tls_or_command_line(self):
         self.assertEqual(built_for("simulation"), (SIMULATION, {"crc", "crc-catalog", "memchr"}))
 
