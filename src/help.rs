@@ -72,7 +72,7 @@ pub(crate) fn grouped(program: Command) -> Command {
     program.help_template(template)
 }
 
-#[cfg(all(unix, feature = "tools"))]
+#[cfg(feature = "tools")]
 #[test]
 fn every_subcommand_is_in_one_group() {
     use clap::CommandFactory;

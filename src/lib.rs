@@ -6,7 +6,7 @@
 
 mod commands;
 mod help;
-#[cfg(all(unix, feature = "tools"))]
+#[cfg(feature = "tools")]
 mod people;
 #[cfg(feature = "tools")]
 mod recorded;
@@ -55,7 +55,6 @@ struct Arguments<C: Subcommand> {
 
 /// The command line of a server. Including the other subcommands would cost memory and delay the
 /// start.
-#[cfg(unix)]
 #[derive(Debug, Subcommand)]
 enum Server {
     Serve(Box<chatroom_serve::Serve>),
@@ -63,23 +62,19 @@ enum Server {
 
 /// Parses the full command line, and runs a subcommand other than `serve`.
 fn run() -> Result<ExitCode, Failure> {
-    let mut options = help::grouped(Arguments::<Command>::command());
-    #[cfg(unix)]
-    {
-        options = chatroom_host::parts::without_empty_variables(options);
-    }
+    let options = help::grouped(Arguments::<Command>::command());
+    let mut options = chatroom_host::parts::without_empty_variables(options);
     let matches = options.try_get_matches_from_mut(env::args_os());
     let matches = matches.unwrap_or_else(|error| output::exit_with(&error));
     let Arguments { command } = Arguments::<Command>::from_arg_matches(&matches)
         .unwrap_or_else(|error| output::exit_with(&error.format(&mut options)));
-    #[cfg(unix)]
     chatroom_host::parts::check_environment(&options)?;
     command.run()
 }
 
 /// Runs the command line with additional agent `types`. `program` is the executable's name, for the
 /// commands that the output suggests.
-#[cfg(all(unix, feature = "tools"))]
+#[cfg(feature = "tools")]
 #[must_use]
 pub fn main_with(
     program: &str,
@@ -94,29 +89,20 @@ pub fn main_with(
 #[must_use]
 pub fn main() -> ExitCode {
     let outcome = match env::args_os().nth(1) {
-        #[cfg(unix)]
         Some(word) if word == "serve" => chatroom_serve::run(Arguments::<Server>::command),
-        #[cfg(all(unix, feature = "tools"))]
+        #[cfg(feature = "tools")]
         Some(word) if word == chatroom_up::SERVE_SHOP => {
             let arguments = env::args_os().skip(2);
             chatroom_up::serve_shop(
                 arguments.map(|argument| argument.to_string_lossy().into_owned()),
             )
         }
-        #[cfg(all(unix, feature = "tools"))]
+        #[cfg(feature = "tools")]
         Some(word) if word == chatroom_run::IN_SESSION => Err(chatroom_run::exec_in_session()),
-        #[cfg(all(unix, feature = "tools"))]
+        #[cfg(feature = "tools")]
         Some(word) if word == commands::test::confinement::CONFINED => {
             commands::test::confinement::exec_confined()
         }
-        #[cfg(not(unix))]
-        Some(word) if word == "serve" => Err(Failure::denied(
-            format!(
-                "`chatroom serve` needs Linux or macOS, and this is {}",
-                env::consts::OS
-            ),
-            "`chatroom sim` and `chatroom replay` work here",
-        )),
         _ => run(),
     };
     outcome.unwrap_or_else(|failure| failure.report())

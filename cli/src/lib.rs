@@ -10,7 +10,6 @@ mod activity;
 mod failures;
 mod given;
 pub mod output_format;
-#[cfg(unix)]
 pub mod serve;
 pub mod sim;
 pub mod simulation;
@@ -25,10 +24,10 @@ use chatroom_simulation::advice;
 use clap::{ArgMatches, Args, Command, FromArgMatches, Subcommand};
 use std::process::ExitCode;
 
-/// Runs the whole command line of a program for the protocol `P`. The `serve` command (Unix only)
-/// runs one server; it accepts the options of `chatroom serve`, and passes `options` to the
-/// protocol. `replay` replays a server's recording. `sim` runs the protocol in the deterministic
-/// simulator, with the setup and checks that `S` defines.
+/// Runs the whole command line of a program for the protocol `P`. The `serve` command runs one
+/// server; it accepts the options of `chatroom serve`, and passes `options` to the protocol.
+/// `replay` replays a server's recording. `sim` runs the protocol in the deterministic simulator,
+/// with the setup and checks that `S` defines.
 #[must_use]
 pub fn run<S, P>(program: &'static str, options: P::Options) -> ExitCode
 where

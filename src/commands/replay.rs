@@ -55,11 +55,9 @@ pub(crate) struct Replay {
     )]
     out: Option<PathBuf>,
     /// The grid file, if the recorded servers had agents.
-    #[cfg(unix)]
     #[arg(long, value_name = "GRID", conflicts_with = "format")]
     grid: Option<PathBuf>,
     /// The --zone of the recorded server, if it had one.
-    #[cfg(unix)]
     #[arg(long, value_name = "NAME", requires = "grid")]
     zone: Option<String>,
 }
@@ -69,7 +67,6 @@ impl Replay {
         if let Some(format) = self.format {
             return self.draw(format);
         }
-        #[cfg(unix)]
         if let Some(grid) = &self.grid {
             let zone = self.zone.clone();
             let types = chatroom_serve::agents::types();

@@ -1,5 +1,4 @@
 //! The crate `chatroom-client` and `chatroom kv`, against real servers.
-#![cfg(unix)]
 
 use crate::server::{
     GridFile, SLOW_SUSPICION, Server, Signal, TIMEOUT, chatroom, host, on, repeat_if_stalled, run,

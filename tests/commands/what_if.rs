@@ -1,5 +1,5 @@
 //! `grid what-if`, on recordings of a program with own agents.
-#![cfg(all(unix, feature = "tools"))]
+#![cfg(feature = "tools")]
 
 use crate::server::{
     BINARY, SLOW_SUSPICION, Server, Signal, folder, host, master_port, program, wait_for,

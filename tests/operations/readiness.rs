@@ -1,6 +1,5 @@
 //! Whether a server is ready, tested from outside: what `chatroom health` and `chatroom status` say
 //! of real processes, some of which lose everything that they stored.
-#![cfg(unix)]
 
 mod hangs;
 

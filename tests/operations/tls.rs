@@ -1,5 +1,4 @@
 //! A grid with TLS: who is admitted, who is refused, and certificates that change at run time.
-#![cfg(unix)]
 
 use crate::server::{
     self, GridFile, RUNTIMES, SLOW_SUSPICION, Server, Signal, TIMEOUT, chatroom, connect, host,

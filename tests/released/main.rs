@@ -1,6 +1,5 @@
 //! The files of every release open without loss, and a rolling upgrade from the last release, or a
 //! downgrade to it, loses no data.
-#![cfg(unix)]
 
 mod agents;
 mod entities;

@@ -1,6 +1,5 @@
 //! What clients of a chain see beyond the lab's scripts: referrals, the order of replies, limits,
 //! frames.
-#![cfg(unix)]
 
 use crate::server::{self, Master, RUNTIMES, SLOW_SUSPICION, Server, host};
 use std::io::Read;

@@ -1,6 +1,5 @@
 //! Provokes each error code from a real server. `forbidden` needs certificates, so it is in
 //! tests/operations/tls.rs.
-#![cfg(unix)]
 
 use crate::server::{Server, host, run, text};
 

@@ -1,6 +1,5 @@
 //! The services on the replicated log, tested from outside: real processes on both runtimes, some
 //! of which are killed.
-#![cfg(unix)]
 
 mod backups;
 mod past;

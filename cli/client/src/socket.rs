@@ -41,7 +41,7 @@ fn resolve(address: &str, deadline: Instant) -> io::Result<Vec<SocketAddr>> {
 fn dial(address: SocketAddr, timeout: Duration) -> io::Result<TcpStream> {
     let socket = socket2::Socket::new(Domain::for_address(address), Type::STREAM, None)?;
     // The system may choose a source port on which a server wants to listen later.
-    socket.set_reuse_address(cfg!(unix))?;
+    socket.set_reuse_address(true)?;
     socket.connect_timeout(&address.into(), timeout)?;
     // If nothing listens on a local port, the system may choose it as the source port too.
     if socket.local_addr()?.as_socket() == Some(address) {
@@ -50,7 +50,7 @@ fn dial(address: SocketAddr, timeout: Duration) -> io::Result<TcpStream> {
     }
     socket.set_tcp_nodelay(true)?;
     let keepalive = TcpKeepalive::new().with_time(KEEPALIVE);
-    #[cfg(any(target_os = "linux", target_os = "macos", windows))]
+    #[cfg(any(target_os = "linux", target_os = "macos"))]
     let keepalive = keepalive.with_interval(Duration::from_secs(1));
     socket.set_tcp_keepalive(&keepalive)?;
     Ok(socket.into())

@@ -143,7 +143,6 @@ fn serve(registry: Registry, input: &Input, output: &Arc<Output>) -> Result<()> 
 
 /// Returns how many handlers may run at once. Their stacks count against a memory limit even if
 /// they are unused, and may take a third of it.
-#[cfg(unix)]
 fn thread_limit() -> usize {
     use rustix::process::{Resource, getrlimit};
     /// The standard library's size of a stack, in bytes.
@@ -155,11 +154,6 @@ fn thread_limit() -> usize {
     let memory = limits.into_iter().flatten().min().unwrap_or(u64::MAX);
     let count = memory / 3 / stack.unwrap_or(DEFAULT_STACK).max(1);
     count.clamp(1, MAX_WINDOW as u64) as usize
-}
-
-#[cfg(not(unix))]
-const fn thread_limit() -> usize {
-    MAX_WINDOW
 }
 
 pub(crate) fn unknown_message(line: &str) -> Error {
@@ -177,28 +171,18 @@ fn log(message: &str) {
 }
 
 /// Takes the socket away from the standard input, where a handler's subprocess could read tasks.
-#[cfg(unix)]
 fn take_socket() -> io::Result<File> {
     let socket = rustix::stdio::stdin().try_clone_to_owned()?;
     rustix::stdio::dup2_stdin(File::open("/dev/null")?)?;
     Ok(socket.into())
 }
 
-#[cfg(not(unix))]
-fn take_socket() -> io::Result<File> {
-    Err(io::Error::other("workers need Unix sockets"))
-}
-
 /// A thread that waits in `read` would also wake whenever the supervisor has read an answer.
-#[cfg(unix)]
 fn wait_for_input(socket: &File) {
     use rustix::event::{PollFd, PollFlags, poll};
     // After an error, `read` waits.
     let _ = poll(&mut [PollFd::new(socket, PollFlags::IN)], None);
 }
-
-#[cfg(not(unix))]
-const fn wait_for_input(_: &File) {}
 
 struct Input(Mutex<BufReader<File>>);
 

@@ -11,91 +11,56 @@
 // These macros panic if the stream is closed. Use `output` to print.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
+mod addresses;
+#[cfg(feature = "tls")]
+mod changes;
+mod client_addresses;
+mod command_line;
 pub mod commit_by;
+mod config;
+mod descriptors;
+mod environment;
 pub mod failure;
+mod file_version;
+mod grid;
+mod grid_file;
+mod heap;
+mod hints;
 pub mod input;
+mod journal;
+mod launch;
+mod liveness;
 pub mod logging;
+pub mod metrics;
+mod observer;
+mod options;
 pub mod order;
 pub mod output;
 pub mod own;
 #[doc(hidden)]
 pub mod parts;
+pub mod process;
+mod reload;
 mod replay;
-#[cfg_attr(not(unix), allow(dead_code, reason = "only a server is set up"))]
 mod reserved;
-#[cfg_attr(not(unix), allow(dead_code, reason = "only a server is set up"))]
+mod serve;
+mod server;
+mod service;
 mod settings;
 mod shell;
+pub mod signals;
+mod site;
+mod source;
+mod state;
 mod stderr;
-#[cfg_attr(not(unix), allow(dead_code, reason = "only a server is set up"))]
 mod stored_names;
 mod subcommand;
 pub mod switch;
-
-#[cfg(unix)]
-mod addresses;
-#[cfg(all(unix, feature = "tls"))]
-mod changes;
-#[cfg(unix)]
-mod client_addresses;
-#[cfg(unix)]
-mod command_line;
-#[cfg(unix)]
-mod config;
-#[cfg(unix)]
-mod descriptors;
-#[cfg(unix)]
-mod environment;
-#[cfg(unix)]
-mod file_version;
-#[cfg(unix)]
-mod grid;
-#[cfg(unix)]
-mod grid_file;
-#[cfg(unix)]
-mod heap;
-#[cfg(unix)]
-mod hints;
-#[cfg(unix)]
-mod journal;
-#[cfg(unix)]
-mod launch;
-#[cfg(unix)]
-mod liveness;
-#[cfg(unix)]
-pub mod metrics;
-#[cfg(unix)]
-mod observer;
-#[cfg(unix)]
-mod options;
-#[cfg(unix)]
-pub mod process;
-#[cfg(unix)]
-mod reload;
-#[cfg(unix)]
-mod serve;
-#[cfg(unix)]
-mod server;
-#[cfg(unix)]
-mod service;
-#[cfg(unix)]
-pub mod signals;
-#[cfg(unix)]
-mod site;
-#[cfg(unix)]
-mod source;
-#[cfg(unix)]
-mod state;
-#[cfg(unix)]
 mod tapped;
-#[cfg(unix)]
 mod threads;
-#[cfg(unix)]
 #[cfg_attr(not(feature = "tls"), path = "no_tls.rs")]
 mod tls;
-#[cfg(unix)]
 mod watchdog;
-#[cfg(unix)]
 mod window_counter;
 
 pub use own::main;

@@ -1,6 +1,5 @@
 //! The log on standard error.
 
-#[cfg(unix)]
 use crate::journal::{EntryFormat, Journal};
 use clap::ValueEnum;
 use std::io::{self, Write};
@@ -47,7 +46,6 @@ pub fn start(verbosity: Verbosity, format: LogFormat) -> Option<WorkerGuard> {
         Verbosity::Info => Level::INFO,
         Verbosity::Debug => Level::DEBUG,
     };
-    #[cfg(unix)]
     if format == LogFormat::Text
         && let Some(journal) = Journal::behind_stderr()
     {

@@ -1,22 +1,15 @@
 //! The command line of a program that runs a custom protocol, with the features of `chatroom
 //! serve`.
 
-#[cfg(unix)]
 use crate::command_line::read_options;
-#[cfg(unix)]
 use crate::environment::check_environment;
 use crate::failure::Failure;
 use crate::output;
-#[cfg(unix)]
 use crate::process;
 use crate::replay::replay;
-#[cfg(unix)]
 use crate::serve::Serve;
-#[cfg(unix)]
 use crate::service::Service;
-#[cfg(unix)]
-use crate::subcommand::{hide_options, refuse_options, serve_command};
-use crate::subcommand::{recordings, replay_command};
+use crate::subcommand::{hide_options, recordings, refuse_options, replay_command, serve_command};
 use chatroom_core::{Node, Protocol};
 use clap::{ArgMatches, Command};
 use std::process::ExitCode;
@@ -44,11 +37,7 @@ where
 /// except those that are specific to the built-in protocols.
 #[must_use]
 pub fn commands<P: Protocol>() -> Vec<Command> {
-    vec![
-        #[cfg(unix)]
-        serve::<P>(),
-        replay_command(),
-    ]
+    vec![serve::<P>(), replay_command()]
 }
 
 /// Runs one of [`commands`]. `given` is the subcommand's name and its parsed arguments. `program`
@@ -69,28 +58,21 @@ where
     if let ("replay", given) = given {
         return replay::<P>(&recordings(given), &|_| Ok(options.clone()));
     }
-    #[cfg(unix)]
-    {
-        process::abort_on_panic();
-        check_environment(&serve::<P>())?;
-        let serve: Serve = read_options(program, |given, in_file| {
-            refuse_options(given, in_file, is_foreign::<P>)
-        })?;
-        let service = Service::of::<P>();
-        serve.check_service(&service)?;
-        serve.serve::<P>(serve.config::<P>(options, false)?, service)
-    }
-    #[cfg(not(unix))]
-    unreachable!("{} has no other command", program())
+    process::abort_on_panic();
+    check_environment(&serve::<P>())?;
+    let serve: Serve = read_options(program, |given, in_file| {
+        refuse_options(given, in_file, is_foreign::<P>)
+    })?;
+    let service = Service::of::<P>();
+    serve.check_service(&service)?;
+    serve.serve::<P>(serve.config::<P>(options, false)?, service)
 }
 
-#[cfg(unix)]
 fn serve<P: Protocol>() -> Command {
     hide_options(serve_command::<Serve>(), is_foreign::<P>)
 }
 
 /// Returns whether `P` has no use for one of the host's options.
-#[cfg(unix)]
 fn is_foreign<P: Protocol>(option: &str) -> bool {
     option == "state" && P::VOLUMES.is_empty()
 }

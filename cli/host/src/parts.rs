@@ -1,13 +1,8 @@
 //! The parts from which Chatroom's own programs assemble a `serve` command with further options.
 //! This is not a stable interface: its users depend on an exact version of this crate.
 
-pub use crate::replay::replay;
-pub use crate::reserved::has_agents;
-pub use crate::subcommand::{recordings, replay_command};
-
-#[cfg(all(unix, feature = "tls"))]
+#[cfg(feature = "tls")]
 pub use crate::tls::{SupervisorCertificate, overdue_list, watch_credentials};
-#[cfg(unix)]
 pub use crate::{
     client_addresses::client_address,
     command_line::{
@@ -19,12 +14,14 @@ pub use crate::{
     liveness::Call,
     options::{ServeOptions, expecting},
     process::guard,
+    replay::replay,
+    reserved::has_agents,
     serve::Serve,
     service::Service,
     source::{Source, scalar},
     state::default_state_directory,
     stored_names::STORED_NAMES,
-    subcommand::{hide_options, refuse_options, serve_command},
+    subcommand::{hide_options, recordings, refuse_options, replay_command, serve_command},
 };
 
 /// The header of a recording.

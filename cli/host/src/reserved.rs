@@ -5,7 +5,6 @@
 pub(crate) const AGENTS: &str = "agents";
 
 /// The keys of a grid's file that describe agents.
-#[cfg(unix)]
 pub(crate) const KEYS: [&str; 2] = ["agent", "auto-create-types"];
 
 /// The last line in the header of a recording whose server has agents.

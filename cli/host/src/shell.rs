@@ -44,7 +44,6 @@ mod tests {
     }
 
     #[test]
-    #[cfg(unix)]
     fn a_path_is_no_option() {
         assert_eq!(shell_path("-x.py"), "./-x.py");
         assert_eq!(shell_path("my apps/-x.py"), "'my apps/-x.py'");

@@ -38,7 +38,6 @@ pub(crate) fn print_last_error(text: &str) {
 }
 
 /// Waits up to two seconds for standard error to accept a [`CHUNK`]. Returns `false` on a timeout.
-#[cfg(unix)]
 fn is_writable() -> bool {
     use rustix::event::{PollFd, PollFlags, Timespec, poll};
     let limit = Timespec {
@@ -48,11 +47,6 @@ fn is_writable() -> bool {
     let stderr = io::stderr();
     // If the poll itself fails, let the caller try the write.
     poll(&mut [PollFd::new(&stderr, PollFlags::OUT)], Some(&limit)) != Ok(0)
-}
-
-#[cfg(not(unix))]
-const fn is_writable() -> bool {
-    true
 }
 
 #[cfg(test)]

@@ -1,8 +1,6 @@
 //! The subcommands `serve` and `replay` of a program for one protocol.
 
-#[cfg(unix)]
 use crate::environment::is_given;
-#[cfg(unix)]
 use crate::failure::Failure;
 use clap::{Arg, ArgMatches, Command, value_parser};
 use std::path::PathBuf;
@@ -26,7 +24,6 @@ pub fn recordings(given: &ArgMatches) -> Vec<PathBuf> {
 
 /// Returns the subcommand `serve` with the options `S`, and with defaults that suit a program of
 /// the user's own.
-#[cfg(unix)]
 #[must_use]
 pub fn serve_command<S: clap::Args>() -> Command {
     S::augment_args(Command::new("serve"))
@@ -39,7 +36,6 @@ pub fn serve_command<S: clap::Args>() -> Command {
 }
 
 /// Leaves the options that belong to other protocols out of the help.
-#[cfg(unix)]
 #[must_use]
 pub fn hide_options(serve: Command, is_foreign: fn(&str) -> bool) -> Command {
     serve.mut_args(|arg| {
@@ -56,7 +52,6 @@ pub fn hide_options(serve: Command, is_foreign: fn(&str) -> bool) -> Command {
 ///
 /// # Errors
 /// Names such an option.
-#[cfg(unix)]
 pub fn refuse_options(
     given: &ArgMatches,
     in_file: &dyn Fn(&str) -> bool,

@@ -3,7 +3,6 @@
 //! An *entity* is a small durable state with a type and a key. Servers store entities and their
 //! pending calls, while the application's code runs in *worker* processes. The supervisor starts the
 //! workers, relays calls between them and the servers, and keeps a faulty call from harming others.
-#![cfg(unix)]
 
 mod background_tasks;
 mod buffer;

@@ -1,5 +1,4 @@
 //! Each role with each command of each protocol that a server can run, however the input is split.
-#![cfg(unix)]
 
 use chatroom_chat::Chat;
 use chatroom_commit::{Commit, PaxosCommit};

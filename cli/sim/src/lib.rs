@@ -6,21 +6,17 @@
 // The print macros panic when nobody reads the output, so everything is printed through `output`.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
-#[cfg(unix)]
 mod composition;
 mod explore;
 mod findings;
 mod script;
 mod simulations;
-#[cfg(all(test, unix))]
+#[cfg(test)]
 mod tests;
-#[cfg(unix)]
 mod what_if;
 
-#[cfg(unix)]
 pub use crate::composition::simulate;
 use crate::simulations::{Protocol, Simulation};
-#[cfg(unix)]
 pub use crate::what_if::what_if;
 use chatroom_agents_checker::agents;
 use chatroom_chat_world::chat;
@@ -42,9 +38,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use explore::Explore;
 use findings::Finding;
 use script::Script;
-use std::path::Path;
-#[cfg(unix)]
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::str::FromStr;
 use std::sync::OnceLock;
@@ -206,17 +200,14 @@ struct ServerOptions {
     #[arg(long, value_name = "NAME")]
     broken: Option<InjectedBug>,
     /// Simulate the agents defined in this grid file.
-    #[cfg(unix)]
     #[arg(long, value_name = "FILE", conflicts_with_all = ["protocol", "order", "commit", "broken"])]
     grid: Option<PathBuf>,
     /// The I/O layer between each server and the simulated network.
-    #[cfg(unix)]
     #[arg(long, value_enum, default_value = "engine", conflicts_with_all = ["broken", "commit"])]
     driver: Driver,
 }
 
 /// The layer between the simulated network and a server.
-#[cfg(unix)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Driver {
     /// The simulator calls each server's state machine directly.
@@ -286,7 +277,6 @@ impl InjectedBug {
 impl ServerOptions {
     /// Returns the model for the explorer, if it supports these servers.
     fn model(&self) -> Result<Option<Box<dyn AnyModel>>, Failure> {
-        #[cfg(unix)]
         if self.grid.is_some() || self.driver == Driver::Real {
             return Ok(None);
         }
@@ -297,7 +287,6 @@ impl ServerOptions {
     /// the plan at `path`.
     fn or_of_plan(&self, path: &Path) -> Result<Self, Failure> {
         let mut options = self.clone();
-        #[cfg(unix)]
         if self.grid.is_some() {
             return Ok(options);
         }
@@ -411,7 +400,6 @@ struct With<A: Args> {
 impl ServerOptions {
     /// Returns the servers, under the chosen driver.
     fn subject(&self) -> Result<Box<dyn AnySubject + Sync>, Failure> {
-        #[cfg(unix)]
         if let Some(path) = &self.grid {
             let servers = composition::read(path)?;
             if self.driver == Driver::Real {
@@ -420,7 +408,6 @@ impl ServerOptions {
             return Ok(Box::new(servers));
         }
         let simulation = Simulation::new(self.protocol()?, self.broken, self.commit);
-        #[cfg(unix)]
         if self.driver == Driver::Real {
             return simulation.driven.ok_or_else(|| {
                 Failure::usage(

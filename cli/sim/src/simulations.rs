@@ -6,7 +6,6 @@ use crate::InjectedBug;
 use chatroom_agents_checker::agents::{self, AgentServers, WithBackups};
 use chatroom_chat_world::chat::{self, ChatServers, Explored, broken_servers, server};
 use chatroom_host::commit_by::CommitBy;
-#[cfg(unix)]
 use chatroom_process::Driven;
 use chatroom_replication_checker::chain::{self, ChainServers};
 use chatroom_replication_checker::commit;
@@ -15,9 +14,7 @@ use chatroom_replication_checker::kv::small_disks::WithSmallDisks;
 use chatroom_replication_checker::paxos::{self, ChatRoom, OrderedChat, Servers, Service};
 use chatroom_serve::Choice;
 use chatroom_sim::explore::AnyModel;
-use chatroom_sim::subject::AnySubject;
-#[cfg(unix)]
-use chatroom_sim::subject::erased;
+use chatroom_sim::subject::{AnySubject, erased};
 use chatroom_test::EntityServers;
 use clap::ValueEnum;
 use clap::builder::PossibleValue;
@@ -34,7 +31,7 @@ pub(crate) enum Protocol {
     Entities,
 }
 
-#[cfg(all(test, unix))]
+#[cfg(test)]
 impl Protocol {
     /// Returns all protocols, also those that `--protocol` alone does not select.
     pub(crate) fn all() -> impl Iterator<Item = Self> {
@@ -71,7 +68,6 @@ pub(crate) struct Simulation {
     /// The servers on the simulator's own driver.
     pub(crate) servers: Subject,
     /// The servers on the production driver if it supports them, always without an injected bug.
-    #[cfg(unix)]
     pub(crate) driven: Option<Subject>,
     /// The model for the explorer, if it supports these servers.
     pub(crate) model: Option<Box<dyn AnyModel>>,
@@ -109,7 +105,6 @@ fn chat(bug: Option<InjectedBug>, _: Option<CommitBy>) -> Simulation {
     };
     Simulation {
         servers,
-        #[cfg(unix)]
         driven: Some(Box::new(Driven::new(erased(ChatServers::new(server))))),
         model: Some(model),
         bugs: chat::broken::Defect::ALL
@@ -135,7 +130,6 @@ fn commit(bug: Option<InjectedBug>, by: Option<CommitBy>) -> Simulation {
     };
     Simulation {
         servers,
-        #[cfg(unix)]
         driven: Some(Box::new(Driven::new(erased(commit::servers())))),
         model: is_explored.then(|| Box::new(commit::Explored::new(bug)) as _),
         bugs: commit::Defect::ALL
@@ -151,7 +145,6 @@ fn chain(bug: Option<InjectedBug>, _: Option<CommitBy>) -> Simulation {
             Some(InjectedBug::Chain(bug)) => ChainServers(Some(bug)),
             _ => ChainServers(None),
         }),
-        #[cfg(unix)]
         driven: Some(Box::new(Driven::new(erased(ChainServers(None))))),
         model: None,
         bugs: chain::Defect::ALL
@@ -164,7 +157,6 @@ fn chain(bug: Option<InjectedBug>, _: Option<CommitBy>) -> Simulation {
 fn replicated<S: Service>(bug: Option<InjectedBug>, _: Option<CommitBy>) -> Simulation {
     Simulation {
         servers: Box::new(Servers::<S>::new(paxos_bug(bug))),
-        #[cfg(unix)]
         driven: Some(Box::new(Driven::new(erased(Servers::<S>::new(None))))),
         model: None,
         bugs: paxos::Defect::ALL
@@ -198,7 +190,6 @@ fn agents(bug: Option<InjectedBug>, _: Option<CommitBy>) -> Simulation {
             }
             _ => Box::new(WithBackups::new(AgentServers::default(), None)),
         },
-        #[cfg(unix)]
         driven: Some(Box::new(Driven::new(erased(AgentServers::default())))),
         model: None,
         bugs: agents::Flaw::ALL
@@ -214,7 +205,6 @@ fn entities(bug: Option<InjectedBug>) -> Simulation {
             Some(InjectedBug::Entities(servers)) => servers,
             _ => EntityServers::default(),
         })),
-        #[cfg(unix)]
         driven: None,
         model: None,
         bugs: EntityServers::injected_bugs()

@@ -18,9 +18,7 @@ mod versions;
 pub(crate) use ahead::Ahead;
 pub(crate) use pending_requests::{Attempt, Begun, LEASE};
 pub(crate) use timers::Timer;
-#[cfg(unix)]
-pub(crate) use versions::maps_after;
-pub(crate) use versions::{Reading, Version};
+pub(crate) use versions::{Reading, Version, maps_after};
 
 use crate::calendar::Calendar;
 use crate::directive::ClientCall;

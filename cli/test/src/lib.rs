@@ -12,7 +12,6 @@
     clippy::wildcard_enum_match_arm,
     reason = "an observer needs few of the events"
 )]
-#![cfg_attr(not(unix), allow(dead_code, reason = "workers need Unix sockets"))]
 
 mod application;
 mod backlog;
@@ -48,15 +47,13 @@ mod simulation;
 mod starvation;
 mod supervisors;
 mod tight_disks;
-#[cfg(unix)]
 mod user;
 mod waits;
 
 pub use servers::EntityServers;
-#[cfg(unix)]
-pub use user::PrivateFiles;
-#[cfg(unix)]
-pub use user::{Acceptance, ApplicationTest, Backup, Counterexample, Finding, Limit, Summary};
+pub use user::{
+    Acceptance, ApplicationTest, Backup, Counterexample, Finding, Limit, PrivateFiles, Summary,
+};
 
 use chatroom_sim::observer::Violation;
 

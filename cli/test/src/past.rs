@@ -4,13 +4,11 @@
 //! Such a call is withheld, as if it were very slow. The run then still shows what can happen, but
 //! never comes to rest.
 
-#[cfg(unix)]
 mod aim;
 mod lines;
 mod loader;
 mod summary;
 
-#[cfg(unix)]
 pub(crate) use aim::Aim;
 pub(crate) use lines::{Saved, subject};
 pub(crate) use loader::{BackupLoader, SETUP_CLIENT};

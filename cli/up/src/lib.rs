@@ -8,7 +8,6 @@
 //! server. The web UI gets a *frame*, a JSON object with the changes (see `history`), ten times a
 //! second, and frames are limited in size, so the browser's load is bounded at any rate of
 //! messages.
-#![cfg(unix)]
 #![forbid(unsafe_code)]
 #![deny(missing_docs)]
 

@@ -1,5 +1,4 @@
 //! Tests of the SDK through its public interface and the worker protocol.
-#![cfg(unix)]
 
 mod batches;
 mod cases;

@@ -1,7 +1,6 @@
 //! The tests that treat all protocols alike. They select servers as a command line does.
 
 mod injected_bugs;
-#[cfg(unix)]
 mod invariants;
 mod reports;
 mod saved_plans;

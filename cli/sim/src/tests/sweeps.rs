@@ -102,9 +102,7 @@ fn the_default_profile_is_one_that_the_protocol_tolerates() {
         ("--broken founded-at-once", Profile::Crash),
         ("--protocol commit", Profile::Crash),
         ("--broken begin-early", Profile::Crash),
-        #[cfg(unix)]
         ("--protocol chain --driver real", Profile::Crash),
-        #[cfg(unix)]
         ("--protocol commit --driver real", Profile::Crash),
         ("--commit 2pc", Profile::Swarm),
         ("--broken outcome-hidden", Profile::Swarm),

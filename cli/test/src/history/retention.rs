@@ -35,7 +35,6 @@ impl Entity {
     /// Appends events of a background task that the delivery `starter` has started. If the
     /// background task has outlived its owner, they are the deleted entity's until the key has a
     /// state again.
-    #[cfg(unix)]
     pub(crate) fn add_progress(&mut self, starter: usize, events: Vec<String>) {
         self.events.extend(events);
         if let Some((by, last)) = &mut self.retention.deletion
