@@ -9,10 +9,9 @@ use super::{programs, replay};
 use chatroom_agents::injected_bugs::Flaw;
 use chatroom_host::failure::Failure;
 use chatroom_host::input;
-use chatroom_host::order::Order;
 use chatroom_host::output;
 use chatroom_host::process::{self, LIMITS, Runtime};
-use chatroom_serve::{Choice, ClientAddresses};
+use chatroom_serve::{Choice, ClientAddresses, Order};
 use chatroom_tls::{Credentials, Files, Holder, NodeNames, Role};
 use chatroom_up::{
     Foreign, MAX_SERVERS, Networks, RecordedEvent, Settings, Source, Started, Watched,

@@ -16,7 +16,6 @@ mod addresses;
 mod changes;
 mod client_addresses;
 mod command_line;
-pub mod commit_by;
 mod config;
 mod descriptors;
 mod environment;
@@ -34,7 +33,6 @@ pub mod logging;
 pub mod metrics;
 mod observer;
 mod options;
-pub mod order;
 pub mod output;
 pub mod own;
 #[doc(hidden)]

@@ -1,6 +1,6 @@
 //! The table of all protocols. A new one is one more entry here.
 
-use chatroom_host::order::Order;
+use crate::order::Order;
 use clap::ValueEnum;
 
 /// Passes the table of all protocols to the macro `$user`, which expands only the columns that it

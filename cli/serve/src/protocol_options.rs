@@ -1,9 +1,9 @@
 //! The options of `chatroom serve` that only some protocols have.
 
 use crate::choice::Choice;
+use crate::commit_by::CommitBy;
+use crate::order::Order;
 use chatroom_commit::PIPELINE_MAX;
-use chatroom_host::commit_by::CommitBy;
-use chatroom_host::order::Order;
 use chatroom_host::parts::expecting;
 use clap::{Args, ValueEnum};
 

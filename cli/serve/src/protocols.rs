@@ -1,6 +1,8 @@
 //! Runs a server of each protocol with its options.
 
 use crate::choice::Choice;
+use crate::commit_by::CommitBy;
+use crate::order::Order;
 use crate::protocol_options::{Frame, VoteBy};
 use crate::serve::Serve;
 use crate::state;
@@ -9,9 +11,7 @@ use chatroom_chain::Chain;
 use chatroom_chat::Chat;
 use chatroom_commit::{Commit, Framing, Options, PaxosCommit, Vote};
 use chatroom_core::{Limits, Node, Protocol, Services};
-use chatroom_host::commit_by::CommitBy;
 use chatroom_host::failure::Failure;
-use chatroom_host::order::Order;
 use chatroom_host::parts::{Service, check_environment, has_variables, is_given, read_options};
 use chatroom_host::process;
 use chatroom_machine::Role;

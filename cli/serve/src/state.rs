@@ -1,6 +1,6 @@
 //! Keeps a server from ignoring the log that another form of its protocol has written.
 
-use chatroom_host::commit_by::CommitBy;
+use crate::commit_by::CommitBy;
 use chatroom_host::failure::Failure;
 use std::fs;
 use std::path::Path;

@@ -5,14 +5,13 @@
 use crate::InjectedBug;
 use chatroom_agents_checker::agents::{self, AgentServers, WithBackups};
 use chatroom_chat_world::chat::{self, ChatServers, Explored, broken_servers, server};
-use chatroom_host::commit_by::CommitBy;
 use chatroom_process::Driven;
 use chatroom_replication_checker::chain::{self, ChainServers};
 use chatroom_replication_checker::commit;
 use chatroom_replication_checker::kv::Store;
 use chatroom_replication_checker::kv::small_disks::WithSmallDisks;
 use chatroom_replication_checker::paxos::{self, ChatRoom, OrderedChat, Servers, Service};
-use chatroom_serve::Choice;
+use chatroom_serve::{Choice, CommitBy};
 use chatroom_sim::explore::AnyModel;
 use chatroom_sim::subject::{AnySubject, erased};
 use chatroom_test::EntityServers;
