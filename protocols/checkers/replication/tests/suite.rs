@@ -16,7 +16,6 @@ mod explore;
 mod explored;
 mod fuzzed;
 mod generator;
-mod golden;
 mod kv;
 mod monitors;
 mod mutants;
