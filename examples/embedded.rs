@@ -4,8 +4,8 @@
 //!     cargo run --example embedded
 
 use chatroom_chat::{ChatEvent, ChatServer, Config, NodeEvent};
+use chatroom_core::Instant;
 use chatroom_driver::{Addresses, Observer, Stop};
-use chatroom_machine::Instant;
 use std::error::Error;
 use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};

@@ -4,8 +4,8 @@
 //!     cargo run --example tokio_host
 
 use chatroom_chat::{ChatEvent, ChatServer, Config, NodeEvent};
+use chatroom_core::Instant;
 use chatroom_driver::{Addresses, Observer, Stop};
-use chatroom_machine::Instant;
 use std::error::Error;
 use std::net::{SocketAddr, TcpListener};
 use std::time::Duration;

@@ -1,20 +1,62 @@
-//! The sans-I/O core on which every protocol runs.
+//! The sans-I/O core: a server is a [`Machine`] that maps inputs to outputs.
 //!
-//! A [`Node`] manages listeners, a full mesh of links, failure detection, clients and their
-//! replies, limits and shutdown, so that a [`Protocol`] only has to implement its own rules. The
-//! node takes bytes and timestamps as input, and produces bytes and actions. It does no I/O, and
-//! uses no clock, threads or entropy.
+//! A machine does no I/O, and uses no clock, threads or entropy. A *driver*, which is a runtime or
+//! a simulator, passes it each input together with the time, and then performs the [`Action`]s that
+//! [`poll`](Machine::poll) returns.
+//!
+//! | Subject | Inputs | Outputs |
+//! | --- | --- | --- |
+//! | Connections | [`handle_accepted`](Machine::handle_accepted), [`handle_dialled`](Machine::handle_dialled), [`handle_disconnected`](Machine::handle_disconnected) | [`Action::Dial`], [`Action::Close`] |
+//! | Bytes | [`handle_bytes`](Machine::handle_bytes), [`handle_sent`](Machine::handle_sent) | [`Action::Send`], [`Action::Pause`], [`Action::Resume`] |
+//! | Storage | [`handle_recovered`](Machine::handle_recovered), [`handle_stored`](Machine::handle_stored) | [`Action::Store`], [`Action::Discard`] |
+//! | Time | [`handle_timeout`](Machine::handle_timeout) | [`poll_timeout`](Machine::poll_timeout) |
+//! | Lifecycle | [`handle_start`](Machine::handle_start), [`handle_shutdown`](Machine::handle_shutdown) | [`Action::Event`], [`Action::Halt`] |
+//!
+//! This function is a very small driver. It passes a client's bytes to any machine, and returns
+//! the reply:
+//!
+//! ```
+//! use chatroom_core::{Action, ApiMisuse, Conn, Instant, Machine, gather};
+//!
+//! fn ask(
+//!     machine: &mut impl Machine,
+//!     now: Instant,
+//!     client: Conn,
+//!     request: &[u8],
+//! ) -> Result<Vec<u8>, ApiMisuse> {
+//!     machine.handle_bytes(now, client, request)?;
+//!     let mut reply = Vec::new();
+//!     while let Some(action) = machine.poll() {
+//!         if matches!(action, Action::Send(to) if to == client) {
+//!             let bytes = gather(machine, client, usize::MAX).into_owned();
+//!             machine.handle_sent(now, client, bytes.len())?;
+//!             reply.extend(bytes);
+//!         }
+//!     }
+//!     Ok(reply)
+//! }
+//! ```
+//!
+//! [`Machine`] states the whole contract, and [`Checked`] verifies that both sides keep it. They
+//! and their types are re-exported from `chatroom-machine`, so a runtime needs only this crate for
+//! the interface.
+//!
+//! # Protocols
+//! A [`Node`] is the machine on which every protocol runs. It manages listeners, a full mesh of
+//! links, failure detection, clients and their replies, limits and shutdown, so that a [`Protocol`]
+//! only has to implement its own rules.
 //!
 //! **To write and test a protocol, start with the crate `chatroom-simulation`.** It re-exports what
 //! you need from this crate, and its front page has a whole protocol with a test.
 //!
-//! # Example
 //! This example implements a counter. A client's `add` increments it on every server that is up,
 //! and `get` returns the total.
 //!
 //! ```
-//! use chatroom_core::{Config, ConfigError, Context, Limits, MASTERS, NoEvent, Node, Protocol, Receipt, CloseReason};
-//! use chatroom_machine::{Conn, Machine, Incoming, Instant};
+//! use chatroom_core::{
+//!     CloseReason, Config, ConfigError, Conn, Context, Incoming, Instant, Limits, MASTERS, Machine,
+//!     NoEvent, Node, Protocol, Receipt,
+//! };
 //!
 //! #[derive(Clone, Debug, Hash)]
 //! struct Counter(u64);
@@ -79,8 +121,7 @@
 //! # Terms
 //! A *grid* is a cluster of servers. A *link* is the connection between two of them, and a
 //! *session* lasts from the moment a link identifies its peer until the link closes. An
-//! *incarnation* is one run of a server, from a start to its exit. The *driver* is the code that
-//! performs I/O for a node: a runtime or a simulator.
+//! *incarnation* is one run of a server, from a start to its exit.
 //!
 //! A *volume* is a log or snapshot on disk, to which a protocol writes numbered records. A *frame*
 //! is a message that is prefixed with its length instead of ending in a newline. A client needs one
@@ -88,32 +129,28 @@
 //! and *text* means message. The *labs* are the course assignments from which Chatroom grew.
 //!
 //! # Time
-//! An [`Instant`](chatroom_machine::Instant) is a number of microseconds since an origin that the
-//! driver chooses. The driver first delivers all available input, reading its clock after each
-//! input, and only then calls [`handle_timeout`](chatroom_machine::Machine::handle_timeout). This
-//! order ensures that no peer is suspected while its bytes are waiting in a socket.
-//! [`Timeout::suspects_at`](chatroom_machine::Timeout::suspects_at) is the earliest time at which a
+//! An [`Instant`] is a number of microseconds since an origin that the driver chooses. The driver
+//! first delivers all available input, reading its clock after each input, and only then calls
+//! [`handle_timeout`](Machine::handle_timeout). This order ensures that no peer is suspected while
+//! its bytes are waiting in a socket. [`Timeout::suspects_at`] is the earliest time at which a
 //! timeout can cause such a suspicion.
 //!
 //! # Bytes
 //! The server keeps the bytes queued for each connection. The driver writes chunks of
-//! [`pending`](chatroom_machine::Machine::pending), reports with
-//! [`handle_sent`](chatroom_machine::Machine::handle_sent) how much the transport accepted, and
-//! stops when the socket would block. The server can therefore detect slow readers, limit what it
-//! buffers for them, and prevent them from blocking others. A broadcast is encoded once, whatever
-//! the number of links. To slow down a client that sends faster than the grid can handle, the
-//! server uses [`Action::Pause`](chatroom_machine::Action::Pause).
+//! [`pending`](Machine::pending), reports with [`handle_sent`](Machine::handle_sent) how much the
+//! transport accepted, and stops when the socket would block. The server can therefore detect slow
+//! readers, limit what it buffers for them, and prevent them from blocking others. A broadcast is
+//! encoded once, whatever the number of links. To slow down a client that sends faster than the
+//! grid can handle, the server uses [`Action::Pause`].
 //!
 //! # Connections
-//! A [`Conn`](chatroom_machine::Conn) identifies one connection while it is open and is never
-//! reused. A call with a dead handle returns
-//! [`ApiMisuse::Stale`](chatroom_machine::ApiMisuse::Stale).
+//! A [`Conn`] identifies one connection while it is open and is never reused. A call with a dead
+//! handle returns [`ApiMisuse::Stale`].
 //!
 //! Errors are handled according to who caused them. An invalid client command just gets an error
 //! reply. Any other fault on the remote side closes the connection, with a [`CloseReason`] that is
-//! reported as a [`NodeEvent`]. An invalid call by the driver returns an
-//! [`ApiMisuse`](chatroom_machine::ApiMisuse) and changes nothing. A bug in the server causes a
-//! panic. No input should be able to cause a panic.
+//! reported as a [`NodeEvent`]. An invalid call by the driver returns an [`ApiMisuse`] and changes
+//! nothing. A bug in the server causes a panic. No input should be able to cause a panic.
 //!
 //! # Names, times, limits
 //! [`Config`] documents every setting, and what happens when a limit is reached. [`Node::counters`]
@@ -161,6 +198,7 @@ mod volumes;
 mod warning;
 mod wire;
 
+pub use chatroom_machine::*;
 pub use config::*;
 pub use counters::{ClientUsage, Counters, Gauges, NamedGauge, ProtocolGauge, Session};
 pub use error_code::{Cause, ErrorCode};

@@ -1,9 +1,9 @@
 //! Runs a machine on tokio. The driver makes all system calls, so this file only waits.
 
+use chatroom_core::{Conn, ListenerId, Machine};
 use chatroom_driver::{
     Addresses, Change, Driver, Error, Observer, Outcome, Progress, ReadMode, Stop,
 };
-use chatroom_machine::{Conn, ListenerId, Machine};
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::io;
