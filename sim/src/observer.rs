@@ -3,6 +3,7 @@
 use crate::engine::panics;
 use crate::names::{Client, Host, Incarnation, Peer};
 use crate::plan::{Change, CrashMode};
+use crate::trace::RecordKind;
 use chatroom_machine::Instant;
 use chatroom_machine::{Conn, Disconnect, ListenerId, Machine, RemoteId, Volume, VolumeId};
 use std::fmt;
@@ -435,14 +436,14 @@ pub enum DiskEvent<'a> {
 }
 
 impl DiskEvent<'_> {
-    /// Returns the kind of the event, as one word.
+    /// Returns the kind of the event's record in a trace.
     #[must_use]
-    pub const fn kind(&self) -> &'static str {
+    pub const fn kind(&self) -> RecordKind {
         match self {
-            Self::Recovered { .. } | Self::RecoveryDone { .. } => "recovered",
-            Self::Storing { .. } => "storing",
-            Self::Stored { .. } => "stored",
-            Self::Failed { .. } => "disk-failed",
+            Self::Recovered { .. } | Self::RecoveryDone { .. } => RecordKind::Recovered,
+            Self::Storing { .. } => RecordKind::Storing,
+            Self::Stored { .. } => RecordKind::Stored,
+            Self::Failed { .. } => RecordKind::DiskFailed,
         }
     }
 

@@ -3,12 +3,14 @@
 //! caused what.
 
 mod excerpt;
+mod kind;
 mod messages;
 mod states;
 mod unsynced;
 mod write;
 
 pub(crate) use excerpt::stretches;
+pub use kind::RecordKind;
 pub(crate) use messages::{Fate, Loss};
 pub use write::Format;
 pub(crate) use write::write_json_string;
@@ -84,14 +86,8 @@ pub struct Record {
     pub lane: Lane,
     /// The incarnation of the host.
     pub incarnation: Option<u32>,
-    /// The kind of event: `change`, `started`, `killed`, `crashed`, `done` (a graceful shutdown),
-    /// `failed` (halted by a disk failure), `paused`, `resumed`, `event` (emitted by a machine),
-    /// `dialling`, `dial-failed`, `opened`, `refused`, `sent`, `received`, `finished` (the other
-    /// side sends no more), `broken`, `closed`, `left` (a client closed its connection), `over`
-    /// (the end of the plan), or a [`DiskEvent::kind`](crate::observer::DiskEvent::kind).
-    /// Recordings of real servers also have `timeout`, `shutdown`, `misuse`, `accept-failed`,
-    /// `remotes` (the number of remotes to dial), `discard`, `reading`, `accepting`, `record-end`.
-    pub kind: &'static str,
+    /// The kind of event.
+    pub kind: RecordKind,
     /// The link that the event concerns.
     pub link: Option<u64>,
     /// The other side of `link`, if known.
@@ -186,7 +182,7 @@ pub struct Recorder {
 struct Draft {
     lane: Lane,
     incarnation: Option<u32>,
-    kind: &'static str,
+    kind: RecordKind,
     link: Option<u64>,
     range: Option<(u64, u64)>,
     text: String,
@@ -195,7 +191,7 @@ struct Draft {
 }
 
 impl Draft {
-    fn of_plan(kind: &'static str, text: String) -> Self {
+    fn of_plan(kind: RecordKind, text: String) -> Self {
         Self {
             lane: Lane::Plan,
             incarnation: None,
@@ -208,7 +204,7 @@ impl Draft {
         }
     }
 
-    fn of(who: Incarnation, kind: &'static str, text: String) -> Self {
+    fn of(who: Incarnation, kind: RecordKind, text: String) -> Self {
         Self {
             lane: Lane::Host(who.host),
             incarnation: Some(who.number),
@@ -216,7 +212,7 @@ impl Draft {
         }
     }
 
-    fn of_client(client: Client, kind: &'static str, text: String) -> Self {
+    fn of_client(client: Client, kind: RecordKind, text: String) -> Self {
         Self {
             lane: Lane::Client(client),
             ..Self::of_plan(kind, text)
@@ -286,7 +282,7 @@ impl Recorder {
 
     /// Records something for which there is no [`Event`], described by `text`. Control characters,
     /// such as line breaks, are escaped.
-    pub fn record_text(&mut self, at: Instant, who: Incarnation, kind: &'static str, text: &str) {
+    pub fn record_text(&mut self, at: Instant, who: Incarnation, kind: RecordKind, text: &str) {
         let draft = Draft::of(who, kind, one_line(text));
         self.push(at, self.records.len() as u64, draft);
     }
@@ -337,33 +333,44 @@ impl Recorder {
         match event {
             Event::Change { change } => Draft {
                 change: Some((*change).clone()),
-                ..Draft::of_plan("change", change.to_string())
+                ..Draft::of_plan(RecordKind::Change, change.to_string())
             },
-            Event::Over => Draft::of_plan("over", "the end of the plan".to_owned()),
+            Event::Over => Draft::of_plan(RecordKind::Over, "the end of the plan".to_owned()),
             Event::Disk { who, event } => {
                 let volumes = self.volumes.get(&who.host).copied().unwrap_or_default();
                 Draft::of(*who, event.kind(), event.named(volumes))
             }
-            Event::Started { who } => {
-                Draft::of(*who, "started", format!("incarnation {}", who.number))
-            }
+            Event::Started { who } => Draft::of(
+                *who,
+                RecordKind::Started,
+                format!("incarnation {}", who.number),
+            ),
             Event::Ended { who, how } => {
                 self.ended.insert(*who, index);
                 let (kind, text) = match how {
                     crate::observer::Ending::Killed(mode) => {
-                        ("killed", format!("killed ({mode:?})"))
+                        (RecordKind::Killed, format!("killed ({mode:?})"))
                     }
-                    crate::observer::Ending::Crashed => ("crashed", "crashed".to_owned()),
-                    crate::observer::Ending::Done => ("done", "shut down in order".to_owned()),
-                    crate::observer::Ending::Failed => {
-                        ("failed", "ended because its disk failed".to_owned())
+                    crate::observer::Ending::Crashed => (RecordKind::Crashed, "crashed".to_owned()),
+                    crate::observer::Ending::Done => {
+                        (RecordKind::Done, "shut down in order".to_owned())
                     }
+                    crate::observer::Ending::Failed => (
+                        RecordKind::Failed,
+                        "ended because its disk failed".to_owned(),
+                    ),
                 };
                 Draft::of(*who, kind, text)
             }
-            Event::Paused { who } => Draft::of(*who, "paused", "stopped (SIGSTOP)".to_owned()),
-            Event::Resumed { who } => Draft::of(*who, "resumed", "continued (SIGCONT)".to_owned()),
-            Event::Emitted { who, event, .. } => Draft::of(*who, "event", one_line(event)),
+            Event::Paused { who } => {
+                Draft::of(*who, RecordKind::Paused, "stopped (SIGSTOP)".to_owned())
+            }
+            Event::Resumed { who } => {
+                Draft::of(*who, RecordKind::Resumed, "continued (SIGCONT)".to_owned())
+            }
+            Event::Emitted { who, event, .. } => {
+                Draft::of(*who, RecordKind::Event, one_line(event))
+            }
             Event::Dialling {
                 who,
                 conn,
@@ -378,10 +385,10 @@ impl Recorder {
                     || format!("remote {}, which does not exist", to.0),
                     |host| Lane::Host(host).to_string(),
                 );
-                Draft::of(*who, "dialling", format!("{conn} to {to}")).on(*link)
+                Draft::of(*who, RecordKind::Dialling, format!("{conn} to {to}")).on(*link)
             }
             Event::DialFailed { who, conn, link } => {
-                Draft::of(*who, "dial-failed", conn.to_string()).on(*link)
+                Draft::of(*who, RecordKind::DialFailed, conn.to_string()).on(*link)
             }
             Event::Opened {
                 who,
@@ -397,7 +404,7 @@ impl Recorder {
                     Some(listener) => format!("{conn} from {peer} at listener {}", listener.0),
                     None => format!("{conn} to {peer}"),
                 };
-                let mut draft = Draft::of(*who, "opened", text).on(*link);
+                let mut draft = Draft::of(*who, RecordKind::Opened, text).on(*link);
                 draft.from.extend(dial);
                 draft
             }
@@ -405,7 +412,12 @@ impl Recorder {
                 who,
                 listener,
                 link,
-            } => Draft::of(*who, "refused", format!("at listener {}", listener.0)).on(*link),
+            } => Draft::of(
+                *who,
+                RecordKind::Refused,
+                format!("at listener {}", listener.0),
+            )
+            .on(*link),
             Event::Sent {
                 who,
                 link,
@@ -414,7 +426,7 @@ impl Recorder {
                 ..
             } => {
                 self.add_write(*link, Peer::Host(*who), *offset, bytes.len());
-                Draft::of(*who, "sent", String::new()).bytes(*link, *offset, bytes)
+                Draft::of(*who, RecordKind::Sent, String::new()).bytes(*link, *offset, bytes)
             }
             Event::Received {
                 who,
@@ -426,7 +438,8 @@ impl Recorder {
                 let from = self.consume_writes(*link, Peer::Host(*who), *offset, bytes.len());
                 Draft {
                     from,
-                    ..Draft::of(*who, "received", String::new()).bytes(*link, *offset, bytes)
+                    ..Draft::of(*who, RecordKind::Received, String::new())
+                        .bytes(*link, *offset, bytes)
                 }
             }
             Event::Lost {
@@ -447,12 +460,12 @@ impl Recorder {
             }
             Event::Closed { who, conn, link } => {
                 self.add_close(*link, Peer::Host(*who));
-                Draft::of(*who, "closed", conn.to_string()).on(*link)
+                Draft::of(*who, RecordKind::Closed, conn.to_string()).on(*link)
             }
             Event::ClientOpened { client, link } => {
                 self.ends(*link).peers[0] = Some(Peer::Client(*client));
                 self.ends(*link).dialled = Some(index);
-                Draft::of_client(*client, "opened", "connected".to_owned()).on(*link)
+                Draft::of_client(*client, RecordKind::Opened, "connected".to_owned()).on(*link)
             }
             Event::ClientSent {
                 client,
@@ -461,7 +474,8 @@ impl Recorder {
                 bytes,
             } => {
                 self.add_write(*link, Peer::Client(*client), *offset, bytes.len());
-                Draft::of_client(*client, "sent", String::new()).bytes(*link, *offset, bytes)
+                Draft::of_client(*client, RecordKind::Sent, String::new())
+                    .bytes(*link, *offset, bytes)
             }
             Event::ClientReceived {
                 client,
@@ -472,7 +486,7 @@ impl Recorder {
                 let from = self.consume_writes(*link, Peer::Client(*client), *offset, bytes.len());
                 Draft {
                     from,
-                    ..Draft::of_client(*client, "received", String::new())
+                    ..Draft::of_client(*client, RecordKind::Received, String::new())
                         .bytes(*link, *offset, bytes)
                 }
             }
@@ -484,7 +498,12 @@ impl Recorder {
             }
             Event::ClientClosed { client, link } => {
                 self.add_close(*link, Peer::Client(*client));
-                Draft::of_client(*client, "left", "closed its connection".to_owned()).on(*link)
+                Draft::of_client(
+                    *client,
+                    RecordKind::Left,
+                    "closed its connection".to_owned(),
+                )
+                .on(*link)
             }
         }
     }
@@ -603,7 +622,7 @@ impl Recorder {
     /// Returns the write of a message that `reader` gets late or again.
     fn find_write(&self, link: u64, reader: Peer, offset: u64) -> Option<usize> {
         self.records.iter().rposition(|record| {
-            (record.kind, record.link) == ("sent", Some(link))
+            (record.kind, record.link) == (RecordKind::Sent, Some(link))
                 && record.lane != Lane::from(reader)
                 && record
                     .range
@@ -636,10 +655,10 @@ impl Recorder {
     }
 }
 
-fn kind_of(loss: chatroom_machine::Disconnect) -> &'static str {
+fn kind_of(loss: chatroom_machine::Disconnect) -> RecordKind {
     match loss {
-        chatroom_machine::Disconnect::Finished => "finished",
-        chatroom_machine::Disconnect::Broken => "broken",
+        chatroom_machine::Disconnect::Finished => RecordKind::Finished,
+        chatroom_machine::Disconnect::Broken => RecordKind::Broken,
     }
 }
 

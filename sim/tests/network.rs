@@ -13,7 +13,7 @@ use chatroom_sim::names::{Client, Host, Incarnation, Peer};
 use chatroom_sim::observer::{Context, Event, Observer, Violation};
 use chatroom_sim::plan::{Change, Connects, CrashMode, Direction, Plan, ScheduledChange};
 use chatroom_sim::random::Choice;
-use chatroom_sim::trace::{Lane, Recorder};
+use chatroom_sim::trace::{Lane, RecordKind, Recorder};
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::panic_any;
 use transport::Transport;
@@ -552,7 +552,10 @@ fn a_dial_of_an_unknown_remote_fails() {
         let (seen, recorder) = outcome.observer;
         assert!((8..=10).contains(&seen.failed), "{}", seen.failed);
         assert_eq!(seen.opened, 0);
-        let mut dials = recorder.records.iter().filter(|r| r.kind == "dialling");
+        let mut dials = recorder
+            .records
+            .iter()
+            .filter(|r| r.kind == RecordKind::Dialling);
         assert!(dials.all(|dial| dial.text.ends_with(" to remote 0, which does not exist")));
     }
 }
@@ -782,7 +785,7 @@ fn a_machine_may_close_a_connection_at_once() {
         assert_eq!(outcome.violation, None);
         let mut told = BTreeMap::<_, Vec<_>>::new();
         for record in &outcome.observer.0.records {
-            let link = record.link.filter(|_| record.kind != "dialling");
+            let link = record.link.filter(|_| record.kind != RecordKind::Dialling);
             if let Some(link) = link.filter(|_| record.lane == Lane::Host(Host(2))) {
                 told.entry(link).or_default().push((record.kind, record.at));
             }
@@ -790,7 +793,10 @@ fn a_machine_may_close_a_connection_at_once() {
         assert!(told.len() > 10, "two dials each 100 ms: {}", told.len());
         for told in told.values() {
             let at = told[0].1;
-            assert_eq!(told[..], [("opened", at), ("closed", at)]);
+            assert_eq!(
+                told[..],
+                [(RecordKind::Opened, at), (RecordKind::Closed, at)]
+            );
             assert!(!paused || at >= secs(1));
         }
     }
@@ -857,12 +863,15 @@ fn a_dial_that_is_reset_during_a_pause_fails() {
         let outcome = run(&Toys::default(), &plan, Recorder::default());
         assert_eq!(outcome.violation, None);
         let records = outcome.observer.records;
-        let on = |kind: &str, link| {
+        let on = |kind, link| {
             records
                 .iter()
                 .any(|r| r.kind == kind && r.link == Some(link))
         };
         // A host that had the first link was told of its end before it sent anything on it.
-        assert!(!on("sent", 0) && on("received", 1), "{micros}");
+        assert!(
+            !on(RecordKind::Sent, 0) && on(RecordKind::Received, 1),
+            "{micros}"
+        );
     }
 }

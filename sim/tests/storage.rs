@@ -13,7 +13,7 @@ use chatroom_sim::engine::{Outcome, Spawn, World, run};
 use chatroom_sim::names::{Client, Host};
 use chatroom_sim::plan::{Change, CrashMode, DiskFamilies, DiskFault, Plan, add_disk_faults};
 use chatroom_sim::random::Choice;
-use chatroom_sim::trace::{Format, Recorder};
+use chatroom_sim::trace::{Format, RecordKind, Recorder};
 use chatroom_sim::view::{BandKind, Diagram};
 use chatroom_storage::Disk;
 use chatroom_storage::testing::{self, Counter, Flaw};
@@ -331,7 +331,7 @@ fn a_disk_error_ends_the_band_of_its_incarnation() {
     let bands = Diagram::new(Some(&plan), &recorder).bands;
     let band = bands.iter().find(|band| band.kind == BandKind::Incarnation);
     let end = band.and_then(|band| band.until).expect("the band ends");
-    assert_eq!(recorder.records[end].kind, "failed");
+    assert_eq!(recorder.records[end].kind, RecordKind::Failed);
 }
 
 #[test]

@@ -11,7 +11,7 @@ use chatroom_sim::random::Choice;
 use chatroom_sim::shrink::{Budget, shrink};
 use chatroom_sim::sometimes::Sometimes;
 use chatroom_sim::sweep::{Sweep, SweepReport, Verdict};
-use chatroom_sim::trace::{Format, Lane, Recorder};
+use chatroom_sim::trace::{Format, Lane, RecordKind, Recorder};
 use std::collections::BTreeMap;
 use std::time::Duration as StdDuration;
 
@@ -312,16 +312,16 @@ fn check_clocks(recorder: &Recorder) {
                     .iter()
                     .all(|(lane, count)| clock[lane] >= *count)
             );
-            if record.kind == "received" {
+            if record.kind == RecordKind::Received {
                 receipts += 1;
-                assert_eq!((cause.kind, cause.link), ("sent", record.link));
+                assert_eq!((cause.kind, cause.link), (RecordKind::Sent, record.link));
                 assert_eq!(record.peer, Some(cause.lane));
                 let sent = cause.range.unwrap();
                 let read = record.range.unwrap();
                 assert!(sent.0 < read.1 && read.0 < sent.1, "{sent:?} {read:?}");
             }
         }
-        if record.kind == "received" {
+        if record.kind == RecordKind::Received {
             assert!(!record.from.is_empty());
         }
         *before = clock;
@@ -421,11 +421,15 @@ fn a_crash_and_its_consequences_are_recorded() {
         ..Toys::default()
     };
     let records = run(&world, &plan, Recorder::default()).observer.records;
-    let crash = records.iter().find(|record| record.kind == "crashed");
+    let crash = records
+        .iter()
+        .find(|record| record.kind == RecordKind::Crashed);
     let crash = crash.expect("the last host crashes");
     assert_eq!((crash.lane, &*crash.text), (Lane::Host(Host(1)), "crashed"));
     let told = &records[usize::try_from(crash.step).unwrap()..];
-    let told = told.iter().find(|record| record.kind == "finished");
+    let told = told
+        .iter()
+        .find(|record| record.kind == RecordKind::Finished);
     let told = told.expect("the other host is told");
     assert_eq!(told.text, "0.0: the other side's incarnation ended");
     assert_eq!(told.from, [crash.step]);

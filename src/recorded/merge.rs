@@ -8,7 +8,7 @@ use chatroom_machine::Instant;
 use chatroom_machine::{Disconnect, Event as MachineEvent, Halt, Level, ListenerId, RemoteId};
 use chatroom_sim::names::{Client, Host, Incarnation, Peer};
 use chatroom_sim::observer::{Cause, Ending, Event};
-use chatroom_sim::trace::Recorder;
+use chatroom_sim::trace::{RecordKind, Recorder};
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -260,7 +260,7 @@ impl<'a> Merge<'a> {
         }
     }
 
-    fn remark(&mut self, own: Incarnation, kind: &'static str, text: &str) {
+    fn remark(&mut self, own: Incarnation, kind: RecordKind, text: &str) {
         self.recorder
             .record_text(Instant::from_micros(self.now), own, kind, text);
         self.amend(None);
@@ -362,7 +362,7 @@ impl<'a> Merge<'a> {
                 local: event.at,
                 event: &RecordedText(text),
             }),
-            EventKind::Remark(kind, text) => self.remark(own, kind, text),
+            EventKind::Remark(kind, text) => self.remark(own, *kind, text),
             EventKind::Halted(halt) => {
                 let (how, text) = match halt {
                     Halt::Crash => (Ending::Crashed, None),
@@ -374,7 +374,7 @@ impl<'a> Merge<'a> {
                 self.record(&Event::Ended { who: own, how });
                 self.amend(text.map(str::to_owned));
             }
-            EventKind::End => self.remark(own, "record-end", "the recording ends here"),
+            EventKind::End => self.remark(own, RecordKind::RecordEnd, "the recording ends here"),
         }
     }
 

@@ -5,6 +5,7 @@ use chatroom_machine::Instant;
 use chatroom_machine::{Conn, Dialled, Disconnect, Halt, ListenerId};
 use chatroom_record::{Call, FormatError, Output, Record, Records};
 use chatroom_serve::settings;
+use chatroom_sim::trace::RecordKind;
 use std::collections::BTreeMap;
 use std::io::Read;
 use std::ops::Range;
@@ -75,7 +76,7 @@ pub(crate) enum EventKind {
     Closed(usize),
     MachineEvent(String),
     /// An event without a variant of its own, as its kind and a description.
-    Remark(&'static str, String),
+    Remark(RecordKind, String),
     Halted(Halt),
     /// The recording ends before the server does.
     End,
@@ -211,7 +212,7 @@ impl Reader {
             Call::Accepted(listener, _) => self.accepted = Some(listener),
             Call::AcceptFailed(listener) => {
                 let text = format!("no resources to accept at listener {}", listener.0);
-                self.push(EventKind::Remark("accept-failed", text));
+                self.push(EventKind::Remark(RecordKind::AcceptFailed, text));
             }
             Call::Dialled(conn, Dialled::Connected) => self.push_for(conn, EventKind::Connected),
             Call::Dialled(conn, Dialled::Failed) => self.push_for(conn, EventKind::DialFailed),
@@ -221,31 +222,34 @@ impl Reader {
                 self.push_for(conn, |index| EventKind::Lost(index, loss))
             }
             Call::Remotes(count) => {
-                self.remark("remotes", format!("{count} remotes to dial"));
+                self.remark(RecordKind::Remotes, format!("{count} remotes to dial"));
             }
             Call::Timeout => {
                 let due = self.suspicion.take_if(|(at, _)| *at <= now);
                 if let Some((_, reason)) = due {
                     let text = format!("may suspect silent peers ({reason} was due)");
-                    self.push(EventKind::Remark("timeout", text));
+                    self.push(EventKind::Remark(RecordKind::Timeout, text));
                 }
             }
             Call::Shutdown => {
                 let text = "shutdown requested".to_owned();
-                self.push(EventKind::Remark("shutdown", text));
+                self.push(EventKind::Remark(RecordKind::Shutdown, text));
             }
             Call::Recovered(volume, number, bytes) => {
                 let bytes = bytes.escape_ascii();
                 self.remark(
-                    "recovered",
+                    RecordKind::Recovered,
                     format!("volume {volume} record {number} {bytes}"),
                 );
             }
             Call::RecoveryDone(volume, next) => {
-                self.remark("recovered", format!("volume {volume} up to record {next}"));
+                self.remark(
+                    RecordKind::Recovered,
+                    format!("volume {volume} up to record {next}"),
+                );
             }
             Call::Stored(volume, count, _) => {
-                self.remark("stored", format!("volume {volume}: {count} more"));
+                self.remark(RecordKind::Stored, format!("volume {volume}: {count} more"));
             }
         }
         self.added = self.recording.events.len() - before;
@@ -298,7 +302,7 @@ impl Reader {
                 | None => {}
             }
         }
-        self.push(EventKind::Remark("misuse", text));
+        self.push(EventKind::Remark(RecordKind::Misuse, text));
     }
 
     fn handle_output(&mut self, output: Output<'_>) {
@@ -324,22 +328,24 @@ impl Reader {
             Output::Send(_) | Output::Store(_) => {}
             Output::Discard(volume, through) => {
                 self.remark(
-                    "discard",
+                    RecordKind::Discard,
                     format!("volume {volume} through record {through}"),
                 );
             }
-            Output::Pause(conn) => self.remark("reading", conns("paused on", conn)),
-            Output::Resume(conn) => self.remark("reading", conns("resumed on", conn)),
+            Output::Pause(conn) => self.remark(RecordKind::Reading, conns("paused on", conn)),
+            Output::Resume(conn) => self.remark(RecordKind::Reading, conns("resumed on", conn)),
             Output::Close(conn) => {
                 self.push_for(conn, EventKind::Closed);
                 self.end(conn);
             }
-            Output::PauseAccept(listener) => {
-                self.remark("accepting", format!("paused at listener {}", listener.0))
-            }
-            Output::ResumeAccept(listener) => {
-                self.remark("accepting", format!("resumed at listener {}", listener.0))
-            }
+            Output::PauseAccept(listener) => self.remark(
+                RecordKind::Accepting,
+                format!("paused at listener {}", listener.0),
+            ),
+            Output::ResumeAccept(listener) => self.remark(
+                RecordKind::Accepting,
+                format!("resumed at listener {}", listener.0),
+            ),
             Output::Event(_, text) => self.push(EventKind::MachineEvent(text.to_owned())),
             Output::Halt(halt) => {
                 self.halted = true;
@@ -352,7 +358,7 @@ impl Reader {
         }
     }
 
-    fn remark(&mut self, kind: &'static str, text: String) {
+    fn remark(&mut self, kind: RecordKind, text: String) {
         self.push(EventKind::Remark(kind, text));
     }
 

@@ -16,7 +16,7 @@ use chatroom_sim::generate::Profile;
 use chatroom_sim::names::{Incarnation, Peer};
 use chatroom_sim::observer::{Context, Event, Observer, Violation};
 use chatroom_sim::plan::Plan;
-use chatroom_sim::trace::Lane;
+use chatroom_sim::trace::{Lane, RecordKind};
 use chatroom_sim::view::{ArrowKind, Diagram};
 use proptest::prelude::*;
 use std::cell::RefCell;
@@ -173,7 +173,7 @@ fn assert_ordered(merged: &Merged, recordings: &[Recording]) {
     }
     for (index, record) in records.iter().enumerate() {
         let is_client = matches!(record.peer, Some(Lane::Client(_)));
-        if record.kind == "received" && (merged.single == 0 || is_client) {
+        if record.kind == RecordKind::Received && (merged.single == 0 || is_client) {
             assert!(arrived.contains(&index), "{record:?}");
         }
     }

@@ -22,7 +22,7 @@ impl From<&Record> for RecordedEvent {
         Self {
             at: Duration::from_micros(record.at.as_micros()),
             lane: record.lane.to_string(),
-            kind: record.kind.to_owned(),
+            kind: record.kind.to_string(),
             link: record.link,
             peer: record.peer.map(|peer| peer.to_string()),
             text: record.text.clone(),

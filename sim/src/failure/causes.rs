@@ -1,7 +1,7 @@
 //! Follows a violating event back through the messages and disk writes that led to it.
 
 use crate::engine::SHORT_WRITE_WAIT;
-use crate::trace::{Lane, Record};
+use crate::trace::{Lane, Record, RecordKind};
 use std::iter::successors;
 
 /// How many records are followed: enough for two round trips with a write at each end.
@@ -22,7 +22,7 @@ pub(super) fn earlier_answers(records: &[Record], index: usize) -> Vec<usize> {
     let lane = records[index].lane;
     let is_answer = |at: &usize| {
         let record = &records[*at];
-        (record.lane, record.kind) == (lane, "received")
+        (record.lane, record.kind) == (lane, RecordKind::Received)
             && matches!(record.peer, Some(Lane::Host(_)))
     };
     let question = |answer| causes(records, answer).find(|at| records[*at].lane == lane);
@@ -43,15 +43,15 @@ fn cause(records: &[Record], index: usize) -> Option<usize> {
     let earlier = records[..index].iter().enumerate().rev();
     let mut own = earlier.filter(|(_, other)| other.lane == record.lane);
     let found = match (record.kind, record.lane) {
-        ("received", _) => {
+        (RecordKind::Received, _) => {
             let write = position(records, *record.from.last()?)?;
             return successors(Some(write), |write| earlier_part(records, *write)).last();
         }
-        ("stored", _) => own.find(|(_, other)| other.kind == "storing"),
+        (RecordKind::Stored, _) => own.find(|(_, other)| other.kind == RecordKind::Storing),
         // A server takes no simulated time to react to an input.
         (_, Lane::Host(_)) => own
             .take_while(|(_, other)| other.at == record.at)
-            .find(|(_, other)| matches!(other.kind, "received" | "stored")),
+            .find(|(_, other)| matches!(other.kind, RecordKind::Received | RecordKind::Stored)),
         (_, Lane::Plan | Lane::Client(_)) => None,
     };
     found.map(|(index, _)| index)
@@ -65,7 +65,7 @@ fn earlier_part(records: &[Record], index: usize) -> Option<usize> {
     let (previous, _) = earlier
         .take_while(|(_, other)| write.at.since(other.at).as_micros() <= SHORT_WRITE_WAIT)
         .find(|(_, other)| {
-            (other.kind, other.lane, other.link) == ("sent", write.lane, write.link)
+            (other.kind, other.lane, other.link) == (RecordKind::Sent, write.lane, write.link)
         })?;
     cause(records, index).is_none().then_some(previous)
 }

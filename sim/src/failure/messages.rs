@@ -1,7 +1,7 @@
 //! Reassembles the recorded reads and writes into messages for a report.
 
 use crate::framing::Splitter;
-use crate::trace::{Lane, Recorder, shown};
+use crate::trace::{Lane, RecordKind, Recorder, shown};
 use crate::wire::is_binary;
 use std::collections::BTreeMap;
 
@@ -62,10 +62,12 @@ pub(super) fn is_fragment(recorder: &Recorder, index: usize) -> bool {
     let payloads = recorder.payloads.range(..=index).rev();
     let of_stream = payloads.filter(|(at, _)| {
         let other = &recorder.records[**at];
-        (other.kind, other.link, other.lane) == ("received", read.link, read.lane)
+        (other.kind, other.link, other.lane) == (RecordKind::Received, read.link, read.lane)
     });
     let mut last_two = of_stream.take(2).map(|(_, bytes)| bytes);
-    matches!((read.kind, read.peer), ("received", Some(Lane::Host(_))))
-        && !last_two.clone().any(|bytes| is_binary(bytes))
+    matches!(
+        (read.kind, read.peer),
+        (RecordKind::Received, Some(Lane::Host(_)))
+    ) && !last_two.clone().any(|bytes| is_binary(bytes))
         && last_two.any(|bytes| !bytes.ends_with(b"\n"))
 }

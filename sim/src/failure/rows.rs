@@ -5,7 +5,7 @@ use super::messages::{is_fragment, messages};
 use super::traffic::{last_exchange, losses};
 use crate::observer::Violation;
 use crate::plan::Change;
-use crate::trace::{Lane, Record, Recorder, Tag};
+use crate::trace::{Lane, Record, RecordKind, Recorder, Tag};
 use crate::wire::is_binary;
 use chatroom_machine::{Duration, Instant, Level, LinkNews};
 use std::collections::{BTreeMap, BTreeSet};
@@ -114,9 +114,9 @@ pub(super) fn rows(recorder: &Recorder, violation: &Violation) -> Vec<Row> {
             && (records[last].lane, records[last].at) == (record.lane, record.at)
         {
             class = match record.kind {
-                "event" => class.map(|_| Class::Marked),
-                "sent" if reader.messages.contains_key(&index) => Some(Class::Cause),
-                "storing" => Some(Class::Cause),
+                RecordKind::Event => class.map(|_| Class::Marked),
+                RecordKind::Sent if reader.messages.contains_key(&index) => Some(Class::Cause),
+                RecordKind::Storing => Some(Class::Cause),
                 _ => class,
             };
         }
@@ -138,7 +138,10 @@ pub(super) fn rows(recorder: &Recorder, violation: &Violation) -> Vec<Row> {
             rows.push(Row::of(records, index, Class::Cause, text));
         }
     }
-    if marked.last().is_some_and(|at| records[*at].kind == "over") {
+    if marked
+        .last()
+        .is_some_and(|at| records[*at].kind == RecordKind::Over)
+    {
         let exchange = last_exchange(recorder);
         let reads: BTreeSet<_> = exchange.iter().map(|row| row.records[0]).collect();
         rows.retain(|row| row.class != Class::Cause || !reads.contains(&row.records[0]));
@@ -201,36 +204,38 @@ impl Reader<'_> {
         let (class, is_shown) = match (record.lane, record.kind) {
             (Lane::Plan, _) => (Class::Fault, self.is_fault(index)),
             (Lane::Client(_), _) if self.is_narrated => return None,
-            (Lane::Client(_), "sent" | "received") => {
+            (Lane::Client(_), RecordKind::Sent | RecordKind::Received) => {
                 self.connected.insert(record.link);
                 (Class::Client, has_message)
             }
             (Lane::Client(_), _) => (Class::Link, self.connected.remove(&record.link)),
-            (_, "event") => return self.classify_event(index),
-            (_, "crashed" | "done" | "disk-failed") => (Class::Fault, true),
+            (_, RecordKind::Event) => return self.classify_event(index),
+            (_, RecordKind::Crashed | RecordKind::Done | RecordKind::DiskFailed) => {
+                (Class::Fault, true)
+            }
             // A `heal` does not say whom it resumes.
-            (_, "resumed") => {
+            (_, RecordKind::Resumed) => {
                 let previous = self.recorder.records[..index].last();
                 let change = previous.and_then(|previous| previous.change.as_ref());
                 (Class::Fault, !matches!(change, Some(Change::Resume(_))))
             }
-            (_, "received") if self.fragments.contains(&index) => (Class::Cause, true),
-            (_, "received") => {
+            (_, RecordKind::Received) if self.fragments.contains(&index) => (Class::Cause, true),
+            (_, RecordKind::Received) => {
                 let is_from_server = matches!(record.peer, Some(Lane::Host(_)));
                 (Class::Cause, is_cause && has_message && is_from_server)
             }
-            (_, "storing") => {
+            (_, RecordKind::Storing) => {
                 let mut marked = self.marked.iter().map(|at| &self.recorder.records[*at]);
                 let is_beside_mark = marked.any(|mark| {
-                    (mark.kind, mark.lane, mark.at) == ("sent", record.lane, record.at)
+                    (mark.kind, mark.lane, mark.at) == (RecordKind::Sent, record.lane, record.at)
                 });
-                let is_lost = self
-                    .end_of_write(index)
-                    .is_some_and(|end| matches!(end.kind, "crashed" | "failed"));
+                let is_lost = self.end_of_write(index).is_some_and(|end| {
+                    matches!(end.kind, RecordKind::Crashed | RecordKind::Failed)
+                });
                 (Class::Cause, is_beside_mark || is_lost)
             }
-            (_, "stored") => (Class::Cause, is_cause),
-            (_, "recovered") => {
+            (_, RecordKind::Stored) => (Class::Cause, is_cause),
+            (_, RecordKind::Recovered) => {
                 let tag = self.recorder.tags.get(&index);
                 (Class::Routine, matches!(tag, Some(Tag::Recovery)))
             }
@@ -245,8 +250,8 @@ impl Reader<'_> {
         let leads_to = |kind| records.get(index + 1).is_some_and(|next| next.kind == kind);
         match &records[index].change {
             None | Some(Change::Open(..) | Change::Say(..) | Change::Leave(_)) => false,
-            Some(Change::Start(_)) => leads_to("started"),
-            Some(Change::Kill(..)) => leads_to("killed"),
+            Some(Change::Start(_)) => leads_to(RecordKind::Started),
+            Some(Change::Kill(..)) => leads_to(RecordKind::Killed),
             Some(Change::Heal) => std::mem::take(&mut self.has_faults),
             Some(_) => {
                 self.has_faults = true;
@@ -281,7 +286,13 @@ impl Reader<'_> {
         let mut later = later.map_while(|(record, step)| (record.step == step).then_some(record));
         later.find(|record| {
             (record.lane, record.incarnation) == (write.lane, write.incarnation)
-                && matches!(record.kind, "stored" | "killed" | "crashed" | "failed")
+                && matches!(
+                    record.kind,
+                    RecordKind::Stored
+                        | RecordKind::Killed
+                        | RecordKind::Crashed
+                        | RecordKind::Failed
+                )
         })
     }
 
@@ -300,16 +311,18 @@ impl Reader<'_> {
         };
         let peer = peer(record);
         match (record.lane, record.kind) {
-            (Lane::Client(_), "sent") => format!("sends: {text}"),
-            (Lane::Client(_), "received") => format!("gets: {text}"),
-            (Lane::Client(_), "finished" | "broken") => "loses its connection".to_owned(),
-            (_, "received") if self.fragments.contains(&index) => {
+            (Lane::Client(_), RecordKind::Sent) => format!("sends: {text}"),
+            (Lane::Client(_), RecordKind::Received) => format!("gets: {text}"),
+            (Lane::Client(_), RecordKind::Finished | RecordKind::Broken) => {
+                "loses its connection".to_owned()
+            }
+            (_, RecordKind::Received) if self.fragments.contains(&index) => {
                 format!("from {peer}, a read that splits a line: {}", record.text)
             }
-            (_, "sent") => format!("to {peer}: {text}"),
-            (_, "received") => arrival(records, index, &text),
-            (_, "storing") => match self.end_of_write(index) {
-                Some(end) if end.kind == "stored" => {
+            (_, RecordKind::Sent) => format!("to {peer}: {text}"),
+            (_, RecordKind::Received) => arrival(records, index, &text),
+            (_, RecordKind::Storing) => match self.end_of_write(index) {
+                Some(end) if end.kind == RecordKind::Stored => {
                     format!("storing {text} (synced at {})", end.at)
                 }
                 Some(_) => {
@@ -317,11 +330,13 @@ impl Reader<'_> {
                 }
                 None => format!("storing {text}"),
             },
-            (_, "disk-failed") => format!("exits: {text}"),
-            (_, "resumed") => "resumes".to_owned(),
-            (Lane::Plan | Lane::Client(_), _) | (_, "event" | "killed" | "crashed" | "done") => {
-                text
-            }
+            (_, RecordKind::DiskFailed) => format!("exits: {text}"),
+            (_, RecordKind::Resumed) => "resumes".to_owned(),
+            (Lane::Plan | Lane::Client(_), _)
+            | (
+                _,
+                RecordKind::Event | RecordKind::Killed | RecordKind::Crashed | RecordKind::Done,
+            ) => text,
             (_, kind) => format!("{kind} {text}"),
         }
     }

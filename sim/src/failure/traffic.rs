@@ -3,7 +3,7 @@
 use super::rows::{Class, LATE, Row, arrival};
 use super::timeline::{MAX_TEXT, shorten};
 use crate::plan::Change;
-use crate::trace::{Fate, Lane, Loss, Recorder, gist, stretches};
+use crate::trace::{Fate, Lane, Loss, RecordKind, Recorder, gist, stretches};
 use chatroom_machine::Instant;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -56,7 +56,7 @@ pub(super) fn last_exchange(recorder: &Recorder) -> Vec<Row> {
     let calm_from = records.len() - calm.count();
     let messages = recorder.messages.iter().flatten();
     let reads: Vec<_> = messages
-        .filter(|(at, _)| records[**at].kind == "received")
+        .filter(|(at, _)| records[**at].kind == RecordKind::Received)
         .flat_map(|(at, texts)| texts.iter().map(move |text| (*at, text.as_str())))
         .collect();
     let direction = |nth: usize| (records[reads[nth].0].lane, records[reads[nth].0].peer);

@@ -5,6 +5,7 @@ use crate::generate::Profile;
 use crate::names::Client;
 use crate::plan::{Change, Plan};
 use crate::subject::{AnySubject, record};
+use crate::trace::RecordKind;
 use chatroom_machine::Instant;
 use forum::Forum;
 use proptest::prelude::*;
@@ -63,7 +64,9 @@ fn fail(
 fn shown(forum: Forum, plan: &Plan) -> usize {
     let (recorder, _) = record(&forum, plan).unwrap();
     let records = recorder.records.iter();
-    records.filter(|record| record.kind == "event").count()
+    records
+        .filter(|record| record.kind == RecordKind::Event)
+        .count()
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Replaces the bytes that servers exchange in a recording by the messages that they make up, and
 //! finds those that never arrived.
 
-use super::{Lane, Recorder, stretches};
+use super::{Lane, RecordKind, Recorder, stretches};
 use crate::engine::Dropped;
 use crate::wire::{Describe, Message, Stream};
 use chatroom_machine::Instant;
@@ -84,7 +84,8 @@ impl Recorder {
                     if !message.is_upkeep() {
                         messages.entry(index).or_default().push(text.clone());
                         sent.extend(
-                            (record.kind == "sent").then(|| (index, offset - 1, text.clone())),
+                            (record.kind == RecordKind::Sent)
+                                .then(|| (index, offset - 1, text.clone())),
                         );
                     }
                     texts.push(text + &beyond);
@@ -112,12 +113,14 @@ impl Recorder {
         let mut closed = BTreeSet::new();
         for record in &self.records[stretch.clone()] {
             match (record.kind, record.range) {
-                ("received", Some((start, end))) => {
+                (RecordKind::Received, Some((start, end))) => {
                     let ranges = read.entry((record.link, record.lane)).or_default();
                     let longest = ranges.entry(start).or_default();
                     *longest = end.max(*longest);
                 }
-                ("finished" | "broken" | "closed", _) => _ = closed.insert(record.link),
+                (RecordKind::Finished | RecordKind::Broken | RecordKind::Closed, _) => {
+                    _ = closed.insert(record.link)
+                }
                 _ => {}
             }
         }

@@ -1,6 +1,6 @@
 //! Records how servers describe their states, for the picture of a run.
 
-use super::{Lane, Recorder};
+use super::{Lane, RecordKind, Recorder};
 use crate::names::Host;
 use crate::wire::abridged;
 
@@ -17,7 +17,8 @@ impl Recorder {
         }
         // An input is recorded before its handler runs, so its effect shows only now.
         let follows_input = self.records.last().is_some_and(|record| {
-            record.lane == Lane::Host(host) && matches!(record.kind, "received" | "stored")
+            record.lane == Lane::Host(host)
+                && matches!(record.kind, RecordKind::Received | RecordKind::Stored)
         });
         if states.len() == KEPT_STATES {
             states.pop_front();

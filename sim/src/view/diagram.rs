@@ -5,7 +5,7 @@
 
 use crate::names::Host;
 use crate::plan::{Change, Connects, Direction, DiskFault, Plan};
-use crate::trace::{Lane, Record, Recorder};
+use crate::trace::{Lane, Record, RecordKind, Recorder};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The kind of an arrow.
@@ -173,21 +173,31 @@ impl<'a> Arrows<'a> {
         let side = record.link.map(|link| (link, record.lane));
         let mut kind = ArrowKind::End;
         match (record.kind, side) {
-            ("sent", Some(side)) => self.sent.entry(side).or_default().push(index),
-            ("received", Some((link, _))) => {
+            (RecordKind::Sent, Some(side)) => self.sent.entry(side).or_default().push(index),
+            (RecordKind::Received, Some((link, _))) => {
                 kind = ArrowKind::Bytes;
                 if let (Some(peer), Some((_, end))) = (record.peer, record.range) {
                     self.read.insert((link, peer), end);
                 }
             }
-            ("opened", Some(side)) => {
+            (RecordKind::Opened, Some(side)) => {
                 kind = ArrowKind::Dial;
                 self.opened.insert(side, record.incarnation);
             }
-            ("finished" | "broken" | "closed" | "left" | "dial-failed", Some(side)) => {
+            (
+                RecordKind::Finished
+                | RecordKind::Broken
+                | RecordKind::Closed
+                | RecordKind::Left
+                | RecordKind::DialFailed,
+                Some(side),
+            ) => {
                 self.done.insert(side);
             }
-            ("killed" | "crashed" | "failed" | "done", _) => {
+            (
+                RecordKind::Killed | RecordKind::Crashed | RecordKind::Failed | RecordKind::Done,
+                _,
+            ) => {
                 self.ended.insert((record.lane, record.incarnation));
             }
             _ => {}
@@ -319,22 +329,26 @@ impl<'a> Bands<'a> {
 
     fn host_event(&mut self, index: usize, lane: usize, record: &Record) {
         match record.kind {
-            "started" => {
+            RecordKind::Started => {
                 let label = record.text.clone();
                 let band = self.open(BandKind::Incarnation, [lane; 2], index, label);
                 self.incarnations.insert(lane, band);
             }
-            "killed" | "crashed" | "failed" | "done" | "record-end" => {
+            RecordKind::Killed
+            | RecordKind::Crashed
+            | RecordKind::Failed
+            | RecordKind::Done
+            | RecordKind::RecordEnd => {
                 let incarnation = self.incarnations.remove(&lane);
                 let pause = self.pauses.remove(&lane);
                 self.close(incarnation, index);
                 self.close(pause, index);
             }
-            "paused" => {
+            RecordKind::Paused => {
                 let band = self.open(BandKind::Pause, [lane; 2], index, "paused".to_owned());
                 self.pauses.insert(lane, band);
             }
-            "resumed" => {
+            RecordKind::Resumed => {
                 let pause = self.pauses.remove(&lane);
                 self.close(pause, index);
             }

@@ -212,7 +212,7 @@ impl<'a> Data<'a> {
                 .map(|each| lane_index.get(&each.lane).copied()),
         );
         self.list("kind", records, |data, record| {
-            let word = data.word(record.kind.into());
+            let word = data.word(record.kind.name().into());
             let _ = write!(data.text, "{word}");
         });
         self.list("text", 0..records.len(), |data, index| {

@@ -13,7 +13,7 @@ pub use svg::{MAX_ROWS, svg};
 
 use crate::observer::Violation;
 use crate::plan::Plan;
-use crate::trace::{Record, Recorder};
+use crate::trace::{Record, RecordKind, Recorder};
 use crate::wire::is_upkeep;
 use std::borrow::Cow;
 
@@ -41,7 +41,7 @@ pub struct Page<'a> {
 /// unknown.
 #[must_use]
 pub fn events(record: &Record) -> Option<String> {
-    (record.kind == "event").then(|| record.text.clone())
+    (record.kind == RecordKind::Event).then(|| record.text.clone())
 }
 
 /// Returns the text to show for a record. If the protocol's messages share a read or write with the

@@ -1,7 +1,7 @@
 //! Pairs the requests of clients with their replies, so that operations can be drawn as intervals.
 
 use crate::failure::{causes, messages};
-use crate::trace::{Lane, Recorder};
+use crate::trace::{Lane, RecordKind, Recorder};
 use std::collections::BTreeMap;
 
 /// The records of a request, and of its reply if it has one.
@@ -21,7 +21,7 @@ pub(super) fn operations(recorder: &Recorder) -> Vec<Operation> {
         };
         let requests = open.entry(record.link).or_default();
         for word in texts.iter().map(|text| text.split(' ').next()) {
-            if record.kind == "sent" {
+            if record.kind == RecordKind::Sent {
                 requests.push((index, word));
             } else if !requests.is_empty() {
                 let origin = causes(records, index).last();

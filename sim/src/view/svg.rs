@@ -4,7 +4,7 @@
 use super::diagram::{Arrow, ArrowKind, Band, BandKind, Diagram, index_of};
 use super::html::escaped;
 use super::{Page, text_of};
-use crate::trace::{Lane, Record};
+use crate::trace::{Lane, Record, RecordKind};
 use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::ops::Range;
@@ -372,15 +372,32 @@ impl<'a> Picture<'a> {
             ));
         }
         let (class, shape) = match record.kind {
-            "killed" | "crashed" | "failed" => ("dead", true),
-            "started" | "done" | "paused" | "resumed" | "record-end" => ("alive", false),
-            "change" | "over" => ("plan", false),
-            "event" | "timeout" | "shutdown" | "misuse" | "accept-failed" | "reading"
-            | "accepting" | "remotes" | "recovered" | "storing" | "stored" | "discard"
-            | "disk-failed" => ("notice", false),
-            "finished" | "broken" | "closed" | "left" | "dial-failed" | "refused" => {
-                ("ending", false)
-            }
+            RecordKind::Killed | RecordKind::Crashed | RecordKind::Failed => ("dead", true),
+            RecordKind::Started
+            | RecordKind::Done
+            | RecordKind::Paused
+            | RecordKind::Resumed
+            | RecordKind::RecordEnd => ("alive", false),
+            RecordKind::Change | RecordKind::Over => ("plan", false),
+            RecordKind::Event
+            | RecordKind::Timeout
+            | RecordKind::Shutdown
+            | RecordKind::Misuse
+            | RecordKind::AcceptFailed
+            | RecordKind::Reading
+            | RecordKind::Accepting
+            | RecordKind::Remotes
+            | RecordKind::Recovered
+            | RecordKind::Storing
+            | RecordKind::Stored
+            | RecordKind::Discard
+            | RecordKind::DiskFailed => ("notice", false),
+            RecordKind::Finished
+            | RecordKind::Broken
+            | RecordKind::Closed
+            | RecordKind::Left
+            | RecordKind::DialFailed
+            | RecordKind::Refused => ("ending", false),
             _ => ("bytes", false),
         };
         if shape {

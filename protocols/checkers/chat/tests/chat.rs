@@ -15,7 +15,7 @@ use chatroom_sim::plan::{Change, Plan};
 use chatroom_sim::shrink::Budget;
 use chatroom_sim::subject::AnySubject;
 use chatroom_sim::sweep::Sweep;
-use chatroom_sim::trace::{Record, Recorder};
+use chatroom_sim::trace::{Record, RecordKind, Recorder};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -305,7 +305,7 @@ fn paused_server_serves_short_lived_clients() {
     for server in ["server0", "server1"] {
         let delivered = records.iter().filter(|record| {
             record.lane.to_string() == server
-                && record.kind == "event"
+                && record.kind == RecordKind::Event
                 && record.text.starts_with("delivered 0")
         });
         let texts: BTreeSet<_> = delivered
@@ -326,7 +326,7 @@ fn pausing_the_whole_grid_causes_no_suspicion() {
     let notices = |word: &str| {
         let matching = records
             .iter()
-            .filter(|record| record.kind == "event" && record.text.contains(word));
+            .filter(|record| record.kind == RecordKind::Event && record.text.contains(word));
         matching.map(|record| &*record.text).collect::<Vec<_>>()
     };
     assert_eq!(notices(" down "), [""; 0]);

@@ -11,6 +11,7 @@ use chatroom_sim::observer::Violation;
 use chatroom_sim::plan::Plan;
 use chatroom_sim::sometimes::Sometimes;
 use chatroom_sim::subject::{Subject, judge, record, run_seed};
+use chatroom_sim::trace::RecordKind;
 use chatroom_sim::waiver::{Cause, PROTOCOL};
 use std::fs;
 use std::path::PathBuf;
@@ -150,7 +151,7 @@ fn an_old_disk_is_refused_at_every_start() {
     let refusals = recorder
         .records
         .iter()
-        .filter(|record| record.kind == "disk-failed");
+        .filter(|record| record.kind == RecordKind::DiskFailed);
     assert_eq!(refusals.count(), 3);
 }
 
@@ -211,7 +212,7 @@ fn receives<S: Subject>(subject: &S, plan: &Plan, reply: &str) -> bool {
     let (recorder, broke) = record(subject, plan).expect("the plan is in its bounds");
     assert_eq!(broke, None);
     let mut records = recorder.records.iter();
-    records.any(|record| record.kind == "received" && record.text.contains(reply))
+    records.any(|record| record.kind == RecordKind::Received && record.text.contains(reply))
 }
 
 /// Returns whether the client of server 1, which sends its request after server 0 has died, gets an
@@ -364,7 +365,7 @@ fn answers_of<S: Subject>(subject: &S, plan: &Plan) -> Vec<(u64, String)> {
     let received = recorder
         .records
         .iter()
-        .filter(|record| record.kind == "received");
+        .filter(|record| record.kind == RecordKind::Received);
     let answers = received
         .filter(|record| record.text.contains("ack commit") || record.text.contains("resp "));
     answers

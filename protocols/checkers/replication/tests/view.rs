@@ -13,7 +13,7 @@ use chatroom_sim::generate::Profile;
 use chatroom_sim::names::{Client, Host};
 use chatroom_sim::observer::{Context, Event, Observer, Violation};
 use chatroom_sim::plan::{Change, Connects, CrashMode, Direction, Plan};
-use chatroom_sim::trace::{Lane, Record, Recorder};
+use chatroom_sim::trace::{Lane, Record, RecordKind, Recorder};
 use chatroom_sim::view::{ArrowKind, Band, BandKind, Diagram, MAX_ROWS, Page, events, html, svg};
 use std::collections::BTreeSet;
 use toy::{ECHO, Toys};
@@ -131,7 +131,7 @@ fn arrows(diagram: &Diagram, kind: ArrowKind) -> usize {
     kinds.filter(|each| *each == kind).count()
 }
 
-fn count(records: &[Record], kind: &str) -> usize {
+fn count(records: &[Record], kind: RecordKind) -> usize {
     records.iter().filter(|record| record.kind == kind).count()
 }
 
@@ -160,7 +160,7 @@ fn each_sent_byte_is_on_exactly_one_arrow() {
             .arrows
             .iter()
             .filter(|arrow| match record.kind {
-                "sent" => arrow.from == index,
+                RecordKind::Sent => arrow.from == index,
                 _ => arrow.to == Some(index),
             })
             .map(|arrow| arrow.bytes)
@@ -360,7 +360,10 @@ fn recording_without_its_start_can_be_drawn() {
             if arrow.kind == ArrowKind::Bytes {
                 let link = from.link;
                 let to = to.expect("bytes that were read");
-                assert_eq!((from.kind, to.kind, link), ("sent", "received", to.link));
+                assert_eq!(
+                    (from.kind, to.kind, link),
+                    (RecordKind::Sent, RecordKind::Received, to.link)
+                );
             }
         }
         assert!(arrows(&diagram, ArrowKind::Bytes) > 0);
@@ -422,7 +425,7 @@ fn image_contains_every_record_arrow_and_crash() {
     let ways: BTreeSet<i64> = lost.map(way_of).collect();
     assert_eq!(ways, [-44, -35].into());
     let deaths = picture.matches("<path class=\"dead\"").count();
-    assert_eq!(deaths, count(records, "killed"));
+    assert_eq!(deaths, count(records, RecordKind::Killed));
     assert_eq!(deaths, 2);
 }
 

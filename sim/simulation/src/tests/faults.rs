@@ -5,7 +5,7 @@ use crate::*;
 use chatroom_sim::failure::Failure;
 use chatroom_sim::plan::{Change, DiskFault, Plan};
 use chatroom_sim::subject::{AnySubject, Subject};
-use chatroom_sim::trace::Record;
+use chatroom_sim::trace::{Record, RecordKind};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
@@ -267,7 +267,9 @@ fn disks_are_lost_just_after_a_message_in_long_and_in_small_runs() {
             |record: &&Record| matches!(record.change, Some(Change::Disk(_, DiskFault::Lose)));
         let losses: Vec<_> = records.iter().filter(is_loss).collect();
         assert!(losses.len() <= 1, "seed {}", draft.seed);
-        let mut sends = records.iter().filter(|record| record.kind == "sent");
+        let mut sends = records
+            .iter()
+            .filter(|record| record.kind == RecordKind::Sent);
         losses
             .first()
             .is_some_and(|loss| sends.any(|sent| sent.at + Duration::from_micros(1) == loss.at))

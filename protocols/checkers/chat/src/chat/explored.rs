@@ -12,7 +12,7 @@ use chatroom_core::{LINKS, MASTERS};
 use chatroom_machine::{Instant, ListenerId};
 use chatroom_sim::explore::{Cause, Model, State, Wire};
 use chatroom_sim::observer::Violation;
-use chatroom_sim::trace::Record;
+use chatroom_sim::trace::{Record, RecordKind};
 use std::collections::BTreeMap;
 use std::hash::Hash;
 
@@ -193,7 +193,9 @@ where
 
     fn shows_violation(&self, property: &str, record: &Record) -> bool {
         match property {
-            COMPLETENESS | ACCURACY => record.kind == "event" && delivery(record).is_none(),
+            COMPLETENESS | ACCURACY => {
+                record.kind == RecordKind::Event && delivery(record).is_none()
+            }
             // A missing message has no event.
             VALIDITY => false,
             _ => delivery(record).is_some(),

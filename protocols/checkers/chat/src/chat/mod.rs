@@ -28,7 +28,7 @@ use chatroom_sim::generate::{Draft, Profile};
 use chatroom_sim::plan::{Plan, PlanError};
 use chatroom_sim::sometimes::Sometimes;
 use chatroom_sim::subject::{self, Judged, Subject};
-use chatroom_sim::trace::Record;
+use chatroom_sim::trace::{Record, RecordKind};
 
 /// A server that [`Judge`] can check: the chat itself or a variant with an injected bug.
 pub trait Chat: Machine<Event = NodeEvent> + 'static {
@@ -106,7 +106,7 @@ pub fn server(config: Config) -> ChatServer {
 /// beside a diagram.
 #[must_use]
 pub fn delivery(record: &Record) -> Option<String> {
-    if record.kind != "event" {
+    if record.kind != RecordKind::Event {
         return None;
     }
     let (from, text) = record.text.strip_prefix("delivered ")?.split_once(": ")?;

@@ -15,7 +15,7 @@ use chatroom_sim::lines::ByLine;
 use chatroom_sim::plan::{Plan, PlanError};
 use chatroom_sim::sometimes::Sometimes;
 use chatroom_sim::subject::Subject;
-use chatroom_sim::trace::Record;
+use chatroom_sim::trace::{Record, RecordKind};
 
 /// The servers of a chain, all with the same injected bug or with none.
 #[derive(Clone, Copy, Debug, Default)]
@@ -73,6 +73,6 @@ impl Subject for ChainServers {
 
     fn log(record: &Record) -> Option<String> {
         let update = record.text.strip_prefix("appended ")?;
-        (record.kind == "event").then(|| update.to_owned())
+        (record.kind == RecordKind::Event).then(|| update.to_owned())
     }
 }

@@ -34,7 +34,7 @@ use chatroom_sim::lines::ByLine;
 use chatroom_sim::plan::{Plan, PlanError, fault};
 use chatroom_sim::sometimes::Sometimes;
 use chatroom_sim::subject::Subject;
-use chatroom_sim::trace::Record;
+use chatroom_sim::trace::{Record, RecordKind};
 use generate::PIPELINE;
 use std::marker::PhantomData;
 
@@ -190,6 +190,6 @@ impl<P: Replica<Options = Options<Broken>>> Subject for Playlists<P> {
 
     fn log(record: &Record) -> Option<String> {
         let decided = record.text.starts_with("commit ") || record.text.starts_with("abort ");
-        (record.kind == "event" && decided).then(|| record.text.clone())
+        (record.kind == RecordKind::Event && decided).then(|| record.text.clone())
     }
 }

@@ -16,7 +16,7 @@ use chatroom_sim::names::Host;
 use chatroom_sim::plan::{Change, DiskFault, LOSES_DISKS_NOTE, Plan, PlanError, fault};
 use chatroom_sim::sometimes::Sometimes;
 use chatroom_sim::subject::Subject;
-use chatroom_sim::trace::Record;
+use chatroom_sim::trace::{Record, RecordKind};
 use chatroom_storage::Disk;
 use std::marker::PhantomData;
 
@@ -226,6 +226,6 @@ impl<S: Service> Subject for Servers<S> {
                 _ => entry.command.trim_start_matches('='),
             });
         let texts = texts.collect::<Vec<_>>().join(", ");
-        (record.kind == "event" && !texts.is_empty()).then_some(texts)
+        (record.kind == RecordKind::Event && !texts.is_empty()).then_some(texts)
     }
 }

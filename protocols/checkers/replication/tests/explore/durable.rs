@@ -8,7 +8,7 @@ use chatroom_machine::{
     Action, ApiMisuse, Conn, Instant, Machine, Volume, VolumeId, VolumeKind, forward,
 };
 use chatroom_sim::explore::{Reduction, Step};
-use chatroom_sim::trace::Record;
+use chatroom_sim::trace::{Record, RecordKind};
 use std::collections::VecDeque;
 
 const LOG: VolumeId = VolumeId(0);
@@ -123,7 +123,8 @@ fn found(steps: &[Step], forgets: bool) -> Vec<String> {
     let steps = [steps, &[Step::Crash(0), Step::Start(0)]].concat();
     let walked = super::walk(Durable::make(forgets, false), &bounds, &steps);
     assert_eq!((walked.violation, walked.stopped), (None, None));
-    let again = |record: &&Record| record.incarnation == Some(1) && record.kind == "recovered";
+    let again =
+        |record: &&Record| record.incarnation == Some(1) && record.kind == RecordKind::Recovered;
     let records = walked.recorder.records.iter().filter(again);
     records.map(|record| record.text.clone()).collect()
 }

@@ -14,7 +14,7 @@ use chatroom_sim::explore::{
 use chatroom_sim::names::Host;
 use chatroom_sim::observer::Violation;
 use chatroom_sim::plan::{MAX_NOTE, Plan};
-use chatroom_sim::trace::{Format, Lane, Record};
+use chatroom_sim::trace::{Format, Lane, Record, RecordKind};
 use std::collections::BTreeSet;
 use std::hash::Hash;
 use std::iter;
@@ -436,7 +436,8 @@ fn allowed_behaviour_is_accepted() {
         &bounds(2, 1, 1, 0, 0),
         &[Step::Say(0), Step::Crash(0), Step::Tear(link(0), 0)],
     );
-    let closed = |record: &&Record| record.lane == Lane::Host(Host(1)) && record.kind == "closed";
+    let closed =
+        |record: &&Record| record.lane == Lane::Host(Host(1)) && record.kind == RecordKind::Closed;
     assert_eq!(walked.recorder.records.iter().filter(closed).count(), 1);
     let walked = walk(
         Altered::make(Fault::RefusesOnce),
@@ -444,11 +445,11 @@ fn allowed_behaviour_is_accepted() {
         &[],
     );
     let told = walked.recorder.records.iter();
-    let told: Vec<_> = told.filter(|r| r.kind == "refused").collect();
+    let told: Vec<_> = told.filter(|r| r.kind == RecordKind::Refused).collect();
     assert!(matches!(told[..], [record] if record.text == "at listener 0"));
     let finished = walked.recorder.records.iter();
     let finished: Vec<_> = finished
-        .filter(|r| r.kind == "finished")
+        .filter(|r| r.kind == RecordKind::Finished)
         .map(|r| &r.text)
         .collect();
     assert_eq!(finished, ["0.0: the other side closed the connection"]);
@@ -458,8 +459,8 @@ fn allowed_behaviour_is_accepted() {
 fn client_bytes_form_one_stream() {
     let walked = walk(server, &bounds(1, 12, 0, 0, 0), &[Step::Say(0); 12]);
     let said = walked.recorder.records.iter();
-    let said =
-        said.filter(|record| matches!(record.lane, Lane::Client(_)) && record.kind == "sent");
+    let said = said
+        .filter(|record| matches!(record.lane, Lane::Client(_)) && record.kind == RecordKind::Sent);
     let ranges: Vec<(u64, u64)> = said.filter_map(|record| record.range).collect();
     assert_eq!(ranges.len(), 12);
     assert!(
