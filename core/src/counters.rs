@@ -54,6 +54,17 @@ pub struct Session {
     pub lag: u64,
 }
 
+/// What [`Protocol::metrics`](crate::Protocol::metrics) returns.
+#[derive(Clone, Debug, Default)]
+pub struct ProtocolMetrics {
+    /// The number of messages in the protocol's log, and their size in bytes.
+    pub log_size: (u64, u64),
+    /// The protocol's own gauges.
+    pub gauges: Vec<ProtocolGauge>,
+    /// Its labelled gauges, for example with one sample per agent.
+    pub named_gauges: Vec<NamedGauge>,
+}
+
 /// A protocol-specific gauge, exported with the server's metrics.
 #[derive(Clone, Debug)]
 pub struct ProtocolGauge {

@@ -170,10 +170,12 @@ extern crate std;
 
 mod clients;
 mod config;
+mod context;
 mod counters;
 mod error_code;
 mod event;
 mod events;
+mod features;
 mod foreign;
 mod frame;
 mod gate;
@@ -200,13 +202,15 @@ mod wire;
 
 pub use chatroom_machine::*;
 pub use config::*;
-pub use counters::{ClientUsage, Counters, Gauges, NamedGauge, ProtocolGauge, Session};
+pub use context::Context;
+pub use counters::{
+    ClientUsage, Counters, Gauges, NamedGauge, ProtocolGauge, ProtocolMetrics, Session,
+};
 pub use error_code::{Cause, ErrorCode};
 pub use event::{CloseReason, NoEvent, NodeEvent};
+pub use features::{FailStop, FastPaths, Frames, Greets, Resumes};
 pub use node::{LINKS, MASTERS, Node};
-#[doc(hidden)]
-pub use protocol::ClientCall;
-pub use protocol::{Context, Protocol, Receipt, lacks_majority};
+pub use protocol::{Protocol, Receipt, lacks_majority};
 pub use refusal::Refusal;
 pub use run::Run;
 pub use service_event::ServiceEvent;

@@ -19,6 +19,7 @@ use crate::clients::Clients;
 use crate::config::{Config, ConfigError, Limits};
 use crate::counters::{ClientUsage, Counters, Gauges, Session};
 use crate::event::NodeEvent;
+use crate::features::Frames;
 use crate::mesh::{Mesh, WireOptions};
 use crate::outputs::Outputs;
 use crate::protocol::Protocol;
@@ -120,17 +121,25 @@ impl<P: Protocol> Node<P> {
                 "servers would refuse each other"
             )
         };
+        const {
+            if let Some((prefix, _)) = P::FAST_PATHS.broadcasts {
+                assert!(
+                    prefix.len() <= 16,
+                    "the prefix of a broadcast command may have at most 16 bytes"
+                );
+            }
+        };
         Self::check(&config)?;
         let wire_options = WireOptions {
             word: P::WORD,
             version: P::VERSION,
             oldest_version: P::OLDEST_VERSION,
             bytes: P::BYTES,
-            resumes: P::RESUMES,
+            resumes: P::RESUMES.is_some(),
             mixes_sizes: P::MIXES_SIZES,
         };
         // A host of services needs no rollback detection, because each service has its own.
-        let has_files = !P::VOLUMES.is_empty() && !P::HOSTS;
+        let has_files = !P::VOLUMES.is_empty() && P::HOSTS.is_none();
         let inner = Inner {
             id: config.id,
             out: Outputs::new(&config),
@@ -138,7 +147,7 @@ impl<P: Protocol> Node<P> {
             clients: Clients::new(
                 &config.limits,
                 P::longest_command(&config.limits),
-                P::longest_frame(&config.limits),
+                (Frames::<P>::OF_PROTOCOL.longest)(&config.limits),
                 P::frames_replies(&config.protocol),
             ),
             volumes: Volumes::new(
@@ -178,7 +187,9 @@ impl<P: Protocol> Node<P> {
     /// `chatroom-driver`. This affects only performance.
     #[must_use]
     pub fn with_memory(mut self, memory: Memory) -> Self {
-        self.inner.protocol.state.use_memory(memory);
+        if let Some(use_memory) = P::FAST_PATHS.use_memory {
+            use_memory(&mut self.inner.protocol.state, memory);
+        }
         self
     }
 
@@ -203,7 +214,7 @@ impl<P: Protocol> Node<P> {
     /// # Errors
     /// As that method.
     pub fn check_client_memory(limits: &Limits, bytes: usize) -> Result<(), ConfigError> {
-        let longest = P::longest_command(limits).max(P::longest_frame(limits));
+        let longest = P::longest_command(limits).max((Frames::<P>::OF_PROTOCOL.longest)(limits));
         let least = (longest as u64).saturating_mul(4);
         ConfigError::limit("client-memory", bytes as u64, least, 1 << 42)
     }

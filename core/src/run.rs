@@ -13,8 +13,8 @@ use memchr::memchr;
 const WINDOW: usize = 128;
 
 /// A batch of consecutive messages from one peer or client, passed to
-/// [`Protocol::messages`](crate::Protocol::messages) or
-/// [`Protocol::broadcasts`](crate::Protocol::broadcasts). Iterating consumes them. Each is
+/// [`FastPaths::messages`](crate::FastPaths::messages) or
+/// [`FastPaths::broadcasts`](crate::FastPaths::broadcasts). Iterating consumes them. Each is
 /// validated like the body in [`Protocol::message`](crate::Protocol::message).
 #[derive(Debug)]
 pub struct Run<'a> {

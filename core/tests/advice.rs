@@ -1,8 +1,7 @@
 //! Parts of a protocol that have no effect are reported, and correct protocols get no advice.
 
 use chatroom_core::{
-    CloseReason, Config, Context, Limits, NoEvent, Node, Protocol, Receipt, Run, ServiceList,
-    Services,
+    CloseReason, Config, Context, Limits, NoEvent, Node, Protocol, Receipt, ServiceList, Services,
 };
 use chatroom_machine::{Conn, Volume, VolumeId, VolumeKind};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -60,12 +59,6 @@ macro_rules! with_overrides {
     ($name:ident { $($items:tt)* }) => {
         protocol!($name {
             fn flush(&mut self, _: &mut Cx<'_>) {}
-            fn connected(&mut self, _: &mut Cx<'_>, _: Conn) {}
-            fn lost(&mut self, _: &mut Cx<'_>, _: u32, _: u64) {}
-            fn failed(&mut self, _: &mut Cx<'_>) {}
-            fn revived(&mut self, _: &mut Cx<'_>) {}
-            fn messages(&mut self, _: &mut Cx<'_>, _: u32, _: Conn, _: &mut Run<'_>) {}
-            fn broadcasts(&mut self, _: &mut Cx<'_>, _: Conn, _: &mut Run<'_>) {}
             fn stored(&mut self, _: &mut Cx<'_>, _: VolumeId, _: u64) { panic!("not started") }
             $($items)*
         });
@@ -78,22 +71,12 @@ with_overrides!(Forgetful {});
 
 with_overrides!(Complete {
     const FLUSHES: bool = true;
-    const GREETS: bool = true;
-    const RESUMES: bool = true;
-    const FAIL_STOP: bool = true;
-    const TAKES_RUNS: bool = true;
-    const BROADCAST_COMMAND: Option<&'static str> = Some("say ");
     const VOLUMES: &'static [Volume] = LOG;
-});
-
-protocol!(Wordy {
-    const BROADCAST_COMMAND: Option<&'static str> = Some("please tell everyone ");
-    fn broadcasts(&mut self, _: &mut Cx<'_>, _: Conn, _: &mut Run<'_>) {}
 });
 
 protocol!(Wrapper {
     fn flush(&mut self, cx: &mut Cx<'_>) { Minimal.flush(cx) }
-    fn failed(&mut self, cx: &mut Cx<'_>) { Forgetful.failed(cx) }
+    fn stored(&mut self, cx: &mut Cx<'_>, id: VolumeId, next: u64) { Forgetful.stored(cx, id, next) }
 });
 
 fn advice<P: Protocol>(options: P::Options) -> Vec<String> {
@@ -112,20 +95,13 @@ fn correct_protocols_get_no_advice() {
 fn every_override_without_effect_is_reported() {
     let expected = "\
 `Protocol::flush` is never called: set `FLUSHES` to true.
-`Protocol::connected` is never called: set `GREETS` to true.
-`Protocol::lost` is never called: set `RESUMES` to true.
-`Protocol::failed` is never called: set `FAIL_STOP` to true.
-`Protocol::revived` is never called: set `FAIL_STOP` to true.
-`Protocol::messages` is never called: set `TAKES_RUNS` to true.
-`Protocol::broadcasts` is never called: set `BROADCAST_COMMAND` to a prefix of at most 16 bytes.
 `Protocol::stored` is never called: list a volume in `VOLUMES`.";
     assert_eq!(advice::<Forgetful>(()).join("\n"), expected);
-    assert!(advice::<Wordy>(()).concat().contains("at most 16 bytes"));
 }
 
 #[test]
 fn wrapper_is_judged_by_what_it_forwards_to() {
-    let expected = "`Protocol::failed` is never called: set `FAIL_STOP` to true.";
+    let expected = "`Protocol::stored` is never called: list a volume in `VOLUMES`.";
     assert_eq!(advice::<Wrapper>(()), [expected]);
 }
 
@@ -133,7 +109,7 @@ fn wrapper_is_judged_by_what_it_forwards_to() {
 fn services_are_checked_by_name() {
     let services = ServiceList::new().with::<Complete>("good", ());
     let expected =
-        "In the service bad, `Protocol::failed` is never called: set `FAIL_STOP` to true.";
+        "In the service bad, `Protocol::stored` is never called: list a volume in `VOLUMES`.";
     let services = services.with::<Wrapper>("bad", ());
     assert_eq!(advice::<Services>(services), [expected]);
 }

@@ -2,7 +2,8 @@
 //! and whenever the link breaks.
 
 use chatroom_core::{
-    CloseReason, Config, Context, LINKS, Limits, MASTERS, NoEvent, Node, Protocol, Receipt, Run,
+    CloseReason, Config, Context, FastPaths, Frames, LINKS, Limits, MASTERS, NoEvent, Node,
+    Protocol, Receipt, Resumes, Run,
 };
 use chatroom_machine::{
     Action, Checked, Checks, Conn, Dialled, Disconnect, Duration, Incoming, Instant, Machine,
@@ -16,12 +17,29 @@ use proptest::prelude::*;
 #[derive(Clone, Debug, Hash)]
 struct Relay(Vec<Vec<u8>>, usize);
 
+impl Relay {
+    fn messages(&mut self, _: &mut Context<'_, NoEvent>, _: u32, _: Conn, run: &mut Run<'_>) {
+        for body in run.take(3) {
+            self.0.push(body.to_vec());
+            self.1 += 1;
+        }
+    }
+}
+
 impl Protocol for Relay {
     const WORD: &'static str = "relay";
     const BYTES: bool = true;
-    const RESUMES: bool = true;
-    const FRAMES: bool = true;
-    const TAKES_RUNS: bool = true;
+    const RESUMES: Option<Resumes<Self>> = Some(Resumes {
+        lost: |_, _, _, _| {},
+    });
+    const FRAMES: Option<Frames<Self>> = Some(Frames {
+        parse: |_, frame| Ok(frame),
+        ..Frames::TEXT
+    });
+    const FAST_PATHS: FastPaths<Self> = FastPaths {
+        messages: Some(Self::messages),
+        ..FastPaths::NONE
+    };
     type Event = NoEvent;
     type Options = ();
     type Command<'a> = &'a [u8];
@@ -38,10 +56,6 @@ impl Protocol for Relay {
         Ok(line.as_bytes())
     }
 
-    fn parse_frame<'a>(_: &Limits, frame: &'a [u8]) -> Result<&'a [u8], String> {
-        Ok(frame)
-    }
-
     fn message(
         &mut self,
         _: &mut Context<'_, NoEvent>,
@@ -51,13 +65,6 @@ impl Protocol for Relay {
     ) -> Result<Receipt, CloseReason> {
         self.0.push(body.to_vec());
         Ok(Receipt::Kept)
-    }
-
-    fn messages(&mut self, _: &mut Context<'_, NoEvent>, _: u32, _: Conn, run: &mut Run<'_>) {
-        for body in run.take(3) {
-            self.0.push(body.to_vec());
-            self.1 += 1;
-        }
     }
 
     fn command(&mut self, cx: &mut Context<'_, NoEvent>, client: Conn, body: &[u8]) {

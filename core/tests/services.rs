@@ -1,8 +1,8 @@
 //! The clients, limits and failures of one service do not affect the others on its node.
 
 use chatroom_core::{
-    CloseReason, Config, ConfigError, Context, LINKS, Limits, MASTERS, NoEvent, Node, Protocol,
-    Receipt, ServiceList, Services,
+    CloseReason, Config, ConfigError, Context, Greets, LINKS, Limits, MASTERS, NoEvent, Node,
+    Protocol, Receipt, ServiceList, Services,
 };
 use chatroom_machine::{
     Action, Checked, Checks, Conn, Disconnect, Duration, Halt, Incoming, Instant, Machine, Volume,
@@ -19,11 +19,19 @@ struct Shop {
     is_full: bool,
 }
 
+impl Shop {
+    fn connected(&mut self, cx: &mut Context<'_, NoEvent>, client: Conn) {
+        cx.reply(client, format!("{}!\n", self.name).as_bytes());
+    }
+}
+
 impl Protocol for Shop {
     const WORD: &'static str = "shop";
     const VERSION: u32 = 3;
     const OLDEST_VERSION: u32 = 2;
-    const GREETS: bool = true;
+    const GREETS: Option<Greets<Self>> = Some(Greets {
+        connected: Self::connected,
+    });
     const VOLUMES: &'static [Volume] = &[Volume {
         name: "orders",
         kind: VolumeKind::Log,
@@ -68,10 +76,6 @@ impl Protocol for Shop {
         _: &[u8],
     ) -> Result<Receipt, CloseReason> {
         Ok(Receipt::Kept)
-    }
-
-    fn connected(&mut self, cx: &mut Context<'_, NoEvent>, client: Conn) {
-        cx.reply(client, format!("{}!\n", self.name).as_bytes());
     }
 
     fn command(&mut self, cx: &mut Context<'_, NoEvent>, client: Conn, command: &str) {

@@ -2,7 +2,7 @@
 //! once in a session, and never has to guess.
 
 use chatroom_core::{
-    CloseReason, Config, Context, LINKS, Limits, NoEvent, Node, Protocol, Receipt,
+    CloseReason, Config, Context, LINKS, Limits, NoEvent, Node, Protocol, Receipt, Resumes,
 };
 use chatroom_machine::{Checked, Checks, Conn, Incoming, Instant, Machine, Side};
 use chatroom_test_drivers::Solo;
@@ -17,7 +17,13 @@ impl<const RESUMES: bool, const OLDEST: u32> Protocol for Recorder<RESUMES, OLDE
     const WORD: &'static str = "say";
     const VERSION: u32 = 7;
     const OLDEST_VERSION: u32 = OLDEST;
-    const RESUMES: bool = RESUMES;
+    const RESUMES: Option<Resumes<Self>> = if RESUMES {
+        Some(Resumes {
+            lost: |_, _, _, _| {},
+        })
+    } else {
+        None
+    };
     type Event = NoEvent;
     type Options = ();
     type Command<'a> = ();

@@ -2,15 +2,13 @@
 
 use super::Node;
 use crate::config::Config;
+use crate::context::Context;
 use crate::events::Events;
-use crate::protocol::{Context, Protocol};
-use crate::run::Run;
+use crate::protocol::Protocol;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use chatroom_machine::{Conn, VolumeId};
-
-const CONN: Conn = Conn::new(0, 0);
+use chatroom_machine::VolumeId;
 
 type Call<'a, P> = &'a mut dyn FnMut(&mut P, &mut Context<'_, <P as Protocol>::Event>);
 
@@ -40,15 +38,15 @@ impl<P: Protocol> Node<P> {
         catch(&mut || {
             if let Ok(mut node) = Self::new(config.clone()) {
                 advice = node.unused_overrides(catch);
-                advice.extend(P::advice_for_services(config, catch));
+                if let Some(hosts) = P::HOSTS {
+                    advice.extend((hosts.advice)(config, catch));
+                }
             }
         });
         advice
     }
 
     fn unused_overrides(&mut self, catch: &dyn Fn(&mut dyn FnMut())) -> Vec<String> {
-        let empty_run = |prefix: &str| Run::new(&[], prefix.as_bytes(), 1);
-        let mut run = empty_run("").expect("the prefix is short enough");
         let mut advice = Vec::new();
         let mut check = |is_enabled: bool, method: &str, remedy: &str, call: Call<'_, P>| {
             if !is_enabled && self.overrides(call, catch) {
@@ -56,30 +54,6 @@ impl<P: Protocol> Node<P> {
             }
         };
         check(P::FLUSHES, "flush", "set `FLUSHES` to true", &mut P::flush);
-        check(
-            P::GREETS,
-            "connected",
-            "set `GREETS` to true",
-            &mut |state, cx| state.connected(cx, CONN),
-        );
-        check(
-            P::RESUMES,
-            "lost",
-            "set `RESUMES` to true",
-            &mut |state, cx| state.lost(cx, 0, 1),
-        );
-        let remedy = "set `FAIL_STOP` to true";
-        check(P::FAIL_STOP, "failed", remedy, &mut P::failed);
-        check(P::FAIL_STOP, "revived", remedy, &mut P::revived);
-        let remedy = "set `TAKES_RUNS` to true";
-        check(P::TAKES_RUNS, "messages", remedy, &mut |state, cx| {
-            state.messages(cx, 0, CONN, &mut run)
-        });
-        let has_prefix = P::BROADCAST_COMMAND.and_then(empty_run).is_some();
-        let remedy = "set `BROADCAST_COMMAND` to a prefix of at most 16 bytes";
-        check(has_prefix, "broadcasts", remedy, &mut |state, cx| {
-            state.broadcasts(cx, CONN, &mut run)
-        });
         let remedy = "list a volume in `VOLUMES`";
         check(
             !P::VOLUMES.is_empty(),

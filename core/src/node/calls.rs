@@ -6,7 +6,7 @@ use super::{AnyNode, LINKS, MASTERS, Phase};
 use crate::clients::{Client, FEW_CLIENTS};
 use crate::config::MAX_SERVERS;
 use crate::event::{CloseReason, NodeEvent};
-use crate::protocol::ClientCall;
+use crate::features::ClientCall;
 use crate::slots::Owner;
 use crate::timers::Timer;
 use alloc::format;

@@ -3,11 +3,13 @@
 use super::tracked::Tracked;
 use crate::clients::{Clients, SlotRequest};
 use crate::config::Limits;
+use crate::context::Context;
 use crate::event::CloseReason;
 use crate::events::Events;
+use crate::features::{ClientCall, Frames};
 use crate::mesh::Mesh;
 use crate::outputs::Outputs;
-use crate::protocol::{ClientCall, Context, Protocol, Receipt};
+use crate::protocol::{Protocol, Receipt};
 use crate::run::Run;
 use crate::volumes::Volumes;
 use alloc::string::String;
@@ -33,16 +35,19 @@ pub(super) struct Features {
 impl Features {
     pub(super) const fn of<P: Protocol>() -> Self {
         Self {
-            fail_stop: P::FAIL_STOP,
+            fail_stop: P::FAIL_STOP.is_some(),
             resizes: P::RESIZES,
             grows: P::GROWS,
-            frames: P::FRAMES,
+            frames: P::FRAMES.is_some(),
             bytes: P::BYTES,
             flushes: P::FLUSHES,
-            takes_runs: P::TAKES_RUNS,
-            broadcast_command: P::BROADCAST_COMMAND,
-            greets: P::GREETS,
-            hosts: P::HOSTS,
+            takes_runs: P::FAST_PATHS.messages.is_some(),
+            broadcast_command: match P::FAST_PATHS.broadcasts {
+                Some((prefix, _)) => Some(prefix),
+                None => None,
+            },
+            greets: P::GREETS.is_some(),
+            hosts: P::HOSTS.is_some(),
             volumes: P::VOLUMES.len() as u8,
         }
     }
@@ -134,12 +139,12 @@ impl<P: Protocol> Typed<P> {
         match input {
             Input::Line(line) => P::parse(limits, line),
             Input::NotUtf8(_) => Err("the line is not UTF-8".into()),
-            Input::Frame(frame) => P::parse_frame(limits, frame),
+            Input::Frame(frame) => (Frames::<P>::OF_PROTOCOL.parse)(limits, frame),
         }
     }
 }
 
-/// The methods of [`Protocol`] that a running node calls, without its associated types.
+/// The handlers of a [`Protocol`] that a running node calls, without its associated types.
 pub(super) trait AnyProtocol {
     /// Parses a request, checks that its client may make it now, and passes it to
     /// [`Protocol::command`].
@@ -219,7 +224,7 @@ impl<P: Protocol> AnyProtocol for Typed<P> {
         }
         let cx = &mut cx.context(&mut self.events);
         if let Input::Frame(frame) = input {
-            self.state.framed_command(cx, client, command, frame);
+            (Frames::<P>::OF_PROTOCOL.command)(&mut self.state, cx, client, command, frame);
         } else {
             self.state.command(cx, client, command);
         }
@@ -227,11 +232,11 @@ impl<P: Protocol> AnyProtocol for Typed<P> {
     }
 
     fn begins_frames(&self, first_bytes: &[u8]) -> bool {
-        self.state.begins_frames(first_bytes)
+        (Frames::<P>::OF_PROTOCOL.begins)(&self.state, first_bytes)
     }
 
     fn longest_frame(&self, limits: &Limits) -> usize {
-        P::longest_frame(limits)
+        (Frames::<P>::OF_PROTOCOL.longest)(limits)
     }
 
     fn parses(&self, limits: &Limits, input: Input<'_>) -> bool {
@@ -280,18 +285,24 @@ impl<P: Protocol> AnyProtocol for Typed<P> {
     }
 
     fn failed(&mut self, cx: Layers<'_>) {
-        let cx = &mut cx.context(&mut self.events);
-        self.state.failed(cx);
+        if let Some(fail_stop) = P::FAIL_STOP {
+            let cx = &mut cx.context(&mut self.events);
+            (fail_stop.failed)(&mut self.state, cx);
+        }
     }
 
     fn revived(&mut self, cx: Layers<'_>) {
-        let cx = &mut cx.context(&mut self.events);
-        self.state.revived(cx);
+        if let Some(fail_stop) = P::FAIL_STOP {
+            let cx = &mut cx.context(&mut self.events);
+            (fail_stop.revived)(&mut self.state, cx);
+        }
     }
 
     fn lost(&mut self, cx: Layers<'_>, peer: u32, count: u64) {
-        let cx = &mut cx.context(&mut self.events);
-        self.state.lost(cx, peer, count);
+        if let Some(resumes) = P::RESUMES {
+            let cx = &mut cx.context(&mut self.events);
+            (resumes.lost)(&mut self.state, cx, peer, count);
+        }
     }
 
     fn message(
@@ -306,18 +317,24 @@ impl<P: Protocol> AnyProtocol for Typed<P> {
     }
 
     fn messages(&mut self, cx: Layers<'_>, peer: u32, conn: Conn, run: &mut Run<'_>) {
-        let cx = &mut cx.context(&mut self.events);
-        self.state.messages(cx, peer, conn, run);
+        if let Some(messages) = P::FAST_PATHS.messages {
+            let cx = &mut cx.context(&mut self.events);
+            messages(&mut self.state, cx, peer, conn, run);
+        }
     }
 
     fn broadcasts(&mut self, cx: Layers<'_>, client: Conn, run: &mut Run<'_>) {
-        let cx = &mut cx.context(&mut self.events);
-        self.state.broadcasts(cx, client, run);
+        if let Some((_, broadcasts)) = P::FAST_PATHS.broadcasts {
+            let cx = &mut cx.context(&mut self.events);
+            broadcasts(&mut self.state, cx, client, run);
+        }
     }
 
     fn connected(&mut self, cx: Layers<'_>, client: Conn) {
-        let cx = &mut cx.context(&mut self.events);
-        self.state.connected(cx, client);
+        if let Some(greets) = P::GREETS {
+            let cx = &mut cx.context(&mut self.events);
+            (greets.connected)(&mut self.state, cx, client);
+        }
     }
 
     fn refused(&mut self, cx: Layers<'_>, client: Conn, reason: &str) {
@@ -378,15 +395,22 @@ impl<P: Protocol> AnyProtocol for Typed<P> {
     }
 
     fn client(&mut self, cx: Layers<'_>, call: ClientCall<'_>) -> Result<(), ApiMisuse> {
+        let hosts = P::HOSTS.ok_or(ApiMisuse::WrongState)?;
         let cx = &mut cx.context(&mut self.events);
-        self.state.client(cx, call)
+        (hosts.client)(&mut self.state, cx, call)
     }
 
     fn pending(&self, client: Conn, skip: usize) -> &[u8] {
-        self.state.pending(client, skip)
+        match P::HOSTS {
+            Some(hosts) => (hosts.pending)(&self.state, client, skip),
+            None => &[],
+        }
     }
 
     fn suspects_at(&self) -> Option<Instant> {
-        self.state.suspects_at()
+        match P::HOSTS {
+            Some(hosts) => (hosts.suspects_at)(&self.state),
+            None => None,
+        }
     }
 }

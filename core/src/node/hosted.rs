@@ -2,7 +2,7 @@
 //! the host's links, and the host sends the heartbeats and detects failures.
 
 use super::{Node, Phase};
-use crate::counters::{NamedGauge, ProtocolGauge};
+use crate::counters::ProtocolMetrics;
 use crate::protocol::Protocol;
 use crate::service_event::ServiceEvent;
 use crate::warning::Warning;
@@ -22,9 +22,8 @@ pub(crate) trait Hosted: Machine<Event = ServiceEvent> + Send {
     /// Returns a warning for each peer that the service has refused for its version.
     fn version_warnings(&self) -> Vec<Warning>;
 
-    /// See [`Protocol::gauges`] and [`Protocol::named_gauges`].
-    fn gauges(&self) -> Vec<ProtocolGauge>;
-    fn named_gauges(&self) -> Vec<NamedGauge>;
+    /// See [`Protocol::metrics`].
+    fn metrics(&self) -> ProtocolMetrics;
 
     /// Tells the service that peers may consider this server failed. Only fail-stop protocols
     /// react.
@@ -55,18 +54,14 @@ where
         self.machine().inner.mesh.version_warnings().collect()
     }
 
-    fn gauges(&self) -> Vec<ProtocolGauge> {
-        self.machine().protocol().gauges()
-    }
-
-    fn named_gauges(&self) -> Vec<NamedGauge> {
-        self.machine().protocol().named_gauges()
+    fn metrics(&self) -> ProtocolMetrics {
+        self.machine().protocol().metrics()
     }
 
     fn handle_suspicion(&mut self, now: Instant) {
         let node = self.machine_mut().erased_mut();
         node.set_now(now);
-        if P::FAIL_STOP && node.phase == Phase::Running {
+        if P::FAIL_STOP.is_some() && node.phase == Phase::Running {
             node.fail();
             node.finish_call();
         }

@@ -14,10 +14,12 @@ mod options;
 pub use options::ServiceList;
 
 use crate::config::{Config, ConfigError, Limits};
-use crate::counters::{NamedGauge, ProtocolGauge};
+use crate::context::Context;
+use crate::counters::ProtocolMetrics;
 use crate::event::CloseReason;
+use crate::features::{ClientCall, FailStop, Hosts};
 use crate::node::{Hosted, LINKS, MASTERS, Node};
-use crate::protocol::{ClientCall, Context, Protocol, Receipt};
+use crate::protocol::{Protocol, Receipt};
 use crate::service_event::ServiceEvent;
 use crate::warning::Warning;
 use alloc::boxed::Box;
@@ -371,6 +373,48 @@ impl Services {
         let services = self.services.iter().enumerate().filter_map(running);
         services.collect::<Vec<_>>().into_iter()
     }
+
+    fn failed(&mut self, cx: &mut Cx<'_>) {
+        for peer in 0..cx.servers() {
+            self.disconnect_peer(cx, peer);
+        }
+        for index in self.running() {
+            self.services[index].node.handle_suspicion(cx.now());
+            self.drain_outputs(cx, index);
+        }
+    }
+
+    fn client(&mut self, cx: &mut Cx<'_>, call: ClientCall<'_>) -> Result<(), ApiMisuse> {
+        match call {
+            ClientCall::Accepted(client, remote) => {
+                self.accept(cx, client, remote);
+                Ok(())
+            }
+            ClientCall::Rights(client, rights) => self.restrict(cx, client, rights),
+            ClientCall::Bytes(client, bytes) => self.read(cx, client, bytes),
+            ClientCall::Sent(client, count) => self.sent(cx, client, count),
+            ClientCall::Disconnected(client, how) => self.disconnected(cx, client, how),
+            ClientCall::Shutdown => {
+                self.is_ending = true;
+                for index in 0..self.services.len() {
+                    let service = &mut self.services[index];
+                    if service.ended.is_some() {
+                        service.timeout = None;
+                    } else {
+                        service.node.handle_shutdown(cx.now());
+                        self.drain_outputs(cx, index);
+                    }
+                }
+                self.halt_if_all_stopped(cx);
+                Ok(())
+            }
+        }
+    }
+
+    fn suspects_at(&self) -> Option<Instant> {
+        let timeouts = self.services.iter().filter_map(|service| service.timeout);
+        timeouts.filter_map(|timeout| timeout.suspects_at).min()
+    }
 }
 
 impl Protocol for Services {
@@ -379,8 +423,16 @@ impl Protocol for Services {
     const FLUSHES: bool = true;
     // Set because some services may be fail-stop. The others lose only links that their peers are
     // about to drop anyway.
-    const FAIL_STOP: bool = true;
-    const HOSTS: bool = true;
+    const FAIL_STOP: Option<FailStop<Self>> = Some(FailStop {
+        failed: Self::failed,
+        revived: |_, _| {},
+    });
+    const HOSTS: Option<Hosts<Self>> = Some(Hosts {
+        client: Self::client,
+        pending: Self::pending_for,
+        suspects_at: Self::suspects_at,
+        advice: |config, catch| config.protocol.advice(config, catch),
+    });
     const VOLUMES: &'static [Volume] = &[Volume {
         name: "services",
         kind: VolumeKind::Log,
@@ -423,13 +475,6 @@ impl Protocol for Services {
             refusal,
             is_ending: false,
         }
-    }
-
-    fn advice_for_services(
-        config: &Config<ServiceList>,
-        catch: &dyn Fn(&mut dyn FnMut()),
-    ) -> Vec<String> {
-        config.protocol.advice(config, catch)
     }
 
     fn longest_command(_: &Limits) -> usize {
@@ -496,16 +541,6 @@ impl Protocol for Services {
         self.disconnect_peer(cx, peer);
     }
 
-    fn failed(&mut self, cx: &mut Cx<'_>) {
-        for peer in 0..cx.servers() {
-            self.disconnect_peer(cx, peer);
-        }
-        for index in self.running() {
-            self.services[index].node.handle_suspicion(cx.now());
-            self.drain_outputs(cx, index);
-        }
-    }
-
     fn message(
         &mut self,
         cx: &mut Cx<'_>,
@@ -517,37 +552,6 @@ impl Protocol for Services {
         Ok(Receipt::Kept)
     }
 
-    fn client(&mut self, cx: &mut Cx<'_>, call: ClientCall<'_>) -> Result<(), ApiMisuse> {
-        match call {
-            ClientCall::Accepted(client, remote) => {
-                self.accept(cx, client, remote);
-                Ok(())
-            }
-            ClientCall::Rights(client, rights) => self.restrict(cx, client, rights),
-            ClientCall::Bytes(client, bytes) => self.read(cx, client, bytes),
-            ClientCall::Sent(client, count) => self.sent(cx, client, count),
-            ClientCall::Disconnected(client, how) => self.disconnected(cx, client, how),
-            ClientCall::Shutdown => {
-                self.is_ending = true;
-                for index in 0..self.services.len() {
-                    let service = &mut self.services[index];
-                    if service.ended.is_some() {
-                        service.timeout = None;
-                    } else {
-                        service.node.handle_shutdown(cx.now());
-                        self.drain_outputs(cx, index);
-                    }
-                }
-                self.halt_if_all_stopped(cx);
-                Ok(())
-            }
-        }
-    }
-
-    fn pending(&self, client: Conn, skip: usize) -> &[u8] {
-        self.pending_for(client, skip)
-    }
-
     fn flush(&mut self, cx: &mut Cx<'_>) {
         self.admit_waiting(cx);
         self.send_round_robin(cx);
@@ -556,11 +560,6 @@ impl Protocol for Services {
     fn next_timeout(&self) -> Option<Instant> {
         let timeouts = self.services.iter().filter_map(|service| service.timeout);
         timeouts.map(|timeout| timeout.at).min()
-    }
-
-    fn suspects_at(&self) -> Option<Instant> {
-        let timeouts = self.services.iter().filter_map(|service| service.timeout);
-        timeouts.filter_map(|timeout| timeout.suspects_at).min()
     }
 
     fn timeout(&mut self, cx: &mut Cx<'_>) {
@@ -591,12 +590,11 @@ impl Protocol for Services {
 
     // Returns only the first service's gauges, because the names of different services could
     // collide.
-    fn gauges(&self) -> Vec<ProtocolGauge> {
-        self.services[0].node.gauges()
-    }
-
-    fn named_gauges(&self) -> Vec<NamedGauge> {
-        self.services[0].node.named_gauges()
+    fn metrics(&self) -> ProtocolMetrics {
+        ProtocolMetrics {
+            log_size: (0, 0),
+            ..self.services[0].node.metrics()
+        }
     }
 
     fn warnings(&self) -> Vec<Warning> {

@@ -1,6 +1,8 @@
 //! A server in memory, whose protocol has requests and replies of any size.
 
-use chatroom_core::{CloseReason, Config, Context, Limits, NoEvent, Node, Protocol, Receipt};
+use chatroom_core::{
+    CloseReason, Config, Context, Frames, Limits, NoEvent, Node, Protocol, Receipt,
+};
 use chatroom_machine::{Checks, Conn, Duration, Instant};
 use chatroom_test_drivers::{Disk, Solo};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -22,7 +24,7 @@ pub(super) struct Sizes {
 impl Protocol for Sizes {
     const WORD: &'static str = "sizes";
     const FLUSHES: bool = true;
-    const FRAMES: bool = true;
+    const FRAMES: Option<Frames<Self>> = Some(Frames::TEXT);
     type Event = NoEvent;
     type Options = ();
     type Command<'a> = &'a str;

@@ -1,7 +1,8 @@
 //! A protocol that does what its clients say, and a driver whose disk moves only on request.
 
 use chatroom_core::{
-    CloseReason, Config, Context, LINKS, Limits, MASTERS, NoEvent, Node, Protocol, Receipt,
+    CloseReason, Config, Context, FailStop, LINKS, Limits, MASTERS, NoEvent, Node, Protocol,
+    Receipt,
 };
 use chatroom_machine::{
     Action, Checked, Checks, Conn, Disconnect, Duration, Halt, Incoming, Instant, Machine, Side,
@@ -29,7 +30,14 @@ impl<const FAIL_STOP: bool, const BYTES: bool> Protocol for Puppet<FAIL_STOP, BY
     const WORD: &'static str = "say";
     const VOLUMES: &'static [Volume] = &[log("first"), log("second")];
     const FLUSHES: bool = true;
-    const FAIL_STOP: bool = FAIL_STOP;
+    const FAIL_STOP: Option<FailStop<Self>> = if FAIL_STOP {
+        Some(FailStop {
+            failed: |_, _| {},
+            revived: |_, _| {},
+        })
+    } else {
+        None
+    };
     const BYTES: bool = BYTES;
     type Event = NoEvent;
     type Options = ();

@@ -69,7 +69,7 @@ use alloc::vec::Vec;
 use backup::Backups;
 use balance::Balancer;
 use chatroom_core::{
-    CloseReason, Config, Limits, NamedGauge, Protocol, ProtocolGauge, Receipt, Refusal, ServiceList,
+    CloseReason, Config, Frames, Limits, Protocol, ProtocolMetrics, Receipt, Refusal, ServiceList,
 };
 use chatroom_machine::{Conn, Instant, Role, Volume, VolumeId, VolumeKind};
 use chatroom_store::replica::budget::Shortage;
@@ -202,6 +202,43 @@ impl Agents {
         };
         (&mut self.backups, server)
     }
+
+    fn begins_frames(&self, first_bytes: &[u8]) -> bool {
+        // The messages of a user's agent may begin with a digit, but no command of a store does.
+        self.defaults_to_store()
+            || first_bytes
+                .iter()
+                .zip(FRAMED_GREETING)
+                .all(|(byte, expected)| byte == expected)
+    }
+
+    fn longest_frame(limits: &Limits) -> usize {
+        MAX_CLIENT_FRAME.min(limits.lag / 8)
+    }
+
+    fn parse_frame<'a>(limits: &Limits, frame: &'a [u8]) -> Result<Command<'a>, String> {
+        // A `Command` holds only text, so `framed_command` takes a message from the frame itself.
+        if is_backup_command(frame) {
+            return Ok(Command::Message("@grid backup"));
+        }
+        let line =
+            (frame.len() <= limits.text && !frame.contains(&b'\n')).then(|| str::from_utf8(frame));
+        Self::parse(limits, line.and_then(Result::ok).unwrap_or_default())
+    }
+
+    fn framed_command(
+        &mut self,
+        cx: &mut Cx<'_>,
+        client: Conn,
+        command: Command<'_>,
+        frame: &[u8],
+    ) {
+        if command == Command::Message("") || is_backup_command(frame) {
+            self.handle_request(cx, client, frame);
+        } else {
+            self.command(cx, client, command);
+        }
+    }
 }
 
 /// A parsed line from a client.
@@ -223,7 +260,12 @@ impl Protocol for Agents {
     const BYTES: bool = true;
     const RESIZES: bool = true;
     const MIXES_SIZES: bool = true;
-    const FRAMES: bool = true;
+    const FRAMES: Option<Frames<Self>> = Some(Frames {
+        parse: Self::parse_frame,
+        begins: Self::begins_frames,
+        longest: Self::longest_frame,
+        command: Self::framed_command,
+    });
     const FLUSHES: bool = true;
     const VOLUMES: &'static [Volume] = &[Volume {
         name: "agents",
@@ -290,43 +332,6 @@ impl Protocol for Agents {
             Some(name) => Command::Choose(name),
             None => Command::Message(line),
         })
-    }
-
-    fn begins_frames(&self, first_bytes: &[u8]) -> bool {
-        // The messages of a user's agent may begin with a digit, but no command of a store does.
-        self.defaults_to_store()
-            || first_bytes
-                .iter()
-                .zip(FRAMED_GREETING)
-                .all(|(byte, expected)| byte == expected)
-    }
-
-    fn longest_frame(limits: &Limits) -> usize {
-        MAX_CLIENT_FRAME.min(limits.lag / 8)
-    }
-
-    fn parse_frame<'a>(limits: &Limits, frame: &'a [u8]) -> Result<Command<'a>, String> {
-        // A `Command` holds only text, so `framed_command` takes a message from the frame itself.
-        if is_backup_command(frame) {
-            return Ok(Command::Message("@grid backup"));
-        }
-        let line =
-            (frame.len() <= limits.text && !frame.contains(&b'\n')).then(|| str::from_utf8(frame));
-        Self::parse(limits, line.and_then(Result::ok).unwrap_or_default())
-    }
-
-    fn framed_command(
-        &mut self,
-        cx: &mut Cx<'_>,
-        client: Conn,
-        command: Command<'_>,
-        frame: &[u8],
-    ) {
-        if command == Command::Message("") || is_backup_command(frame) {
-            self.handle_request(cx, client, frame);
-        } else {
-            self.command(cx, client, command);
-        }
     }
 
     fn client_closed(&mut self, client: Conn) {
@@ -466,22 +471,22 @@ impl Protocol for Agents {
         self.report().unready()
     }
 
-    fn gauges(&self) -> Vec<ProtocolGauge> {
+    fn metrics(&self) -> ProtocolMetrics {
         let mut gauges = self.report().gauges();
         gauges.extend(self.backups.gauges());
         gauges.push(self.scrubber.gauge());
         gauges.extend(self.shortage().gauges());
-        gauges
+        ProtocolMetrics {
+            gauges,
+            named_gauges: self.report().measure(),
+            ..ProtocolMetrics::default()
+        }
     }
 
     fn warnings(&self) -> Vec<chatroom_core::Warning> {
         let mut warnings = usage_warnings(&self.groups);
         warnings.extend(self.shortage().warnings());
         warnings
-    }
-
-    fn named_gauges(&self) -> Vec<NamedGauge> {
-        self.report().measure()
     }
 
     fn flush(&mut self, cx: &mut Cx<'_>) {

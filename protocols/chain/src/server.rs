@@ -15,7 +15,9 @@ use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use chatroom_core::{CloseReason, Config, Context, ErrorCode, Limits, Protocol, Receipt};
+use chatroom_core::{
+    CloseReason, Config, Context, ErrorCode, FailStop, Limits, Protocol, ProtocolMetrics, Receipt,
+};
 use chatroom_machine::{Conn, Duration, Instant, Role};
 use core::mem::take;
 
@@ -306,13 +308,27 @@ impl<R: Rules> Chain<R> {
         }
         Ok(())
     }
+
+    fn failed(&mut self, cx: &mut Cx<'_>) {
+        if self.membership.view().is_some() {
+            self.abandon_replica(cx);
+        }
+        self.membership.leave();
+    }
+
+    fn revived(&mut self, cx: &mut Cx<'_>) {
+        self.reconfigure(cx);
+    }
 }
 
 impl<R: Rules> Protocol for Chain<R> {
     const WORD: &'static str = "chain";
     /// A stalled replica must stop answering queries, because the others continue without a replica
     /// that they suspect.
-    const FAIL_STOP: bool = true;
+    const FAIL_STOP: Option<FailStop<Self>> = Some(FailStop {
+        failed: Self::failed,
+        revived: Self::revived,
+    });
 
     type Event = ChainEvent;
     type Options = Options<R>;
@@ -376,17 +392,6 @@ impl<R: Rules> Protocol for Chain<R> {
 
     fn peer_down(&mut self, cx: &mut Cx<'_>, peer: u32) {
         self.membership.peer_down(peer);
-        self.reconfigure(cx);
-    }
-
-    fn failed(&mut self, cx: &mut Cx<'_>) {
-        if self.membership.view().is_some() {
-            self.abandon_replica(cx);
-        }
-        self.membership.leave();
-    }
-
-    fn revived(&mut self, cx: &mut Cx<'_>) {
         self.reconfigure(cx);
     }
 
@@ -467,8 +472,11 @@ impl<R: Rules> Protocol for Chain<R> {
         (!self.replica.is_ready()).then(|| reason.into())
     }
 
-    fn log_size(&self) -> (u64, u64) {
-        (self.playlist.applied as u64, self.playlist.cost as u64)
+    fn metrics(&self) -> ProtocolMetrics {
+        ProtocolMetrics {
+            log_size: (self.playlist.applied as u64, self.playlist.cost as u64),
+            ..ProtocolMetrics::default()
+        }
     }
 
     fn is_full(&self) -> bool {

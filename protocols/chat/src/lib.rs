@@ -105,9 +105,10 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_core::{
-    CloseReason, ConfigError, Context, ErrorCode, Limits, Node, Protocol, Receipt, Run, push_id,
+    CloseReason, ConfigError, Context, ErrorCode, FastPaths, Limits, Node, Protocol,
+    ProtocolMetrics, Receipt, Resumes, Run, push_id,
 };
-use chatroom_machine::{Conn, Duration, Instant, Memory, Role};
+use chatroom_machine::{Conn, Duration, Instant, Role};
 
 /// One server of a chat grid.
 pub type ChatServer = Node<Chat>;
@@ -252,6 +253,26 @@ impl Chat {
             );
         }
     }
+
+    /// Tells subscribers that `count` messages of `peer` are missing: see [`Resumes::lost`].
+    pub fn lost(&mut self, cx: &mut Cx<'_>, peer: u32, count: u64) {
+        notify(
+            &mut self.history,
+            cx,
+            Notification::Gap { peer, count },
+            b"",
+        );
+    }
+
+    fn messages(&mut self, cx: &mut Cx<'_>, peer: u32, conn: Conn, run: &mut Run<'_>) {
+        if self.gaps.is_empty() {
+            self.record_run(cx, peer, Some(conn), run);
+        }
+    }
+
+    fn broadcasts(&mut self, cx: &mut Cx<'_>, _: Conn, run: &mut Run<'_>) {
+        self.record_run(cx, self.id, None, run);
+    }
 }
 
 /// Notifies checkers and watchers of a message that was appended to the log.
@@ -303,10 +324,13 @@ const fn is_watched(cx: &Cx<'_>) -> bool {
 
 impl Protocol for Chat {
     const WORD: &'static str = "msg";
-    const RESUMES: bool = true;
+    const RESUMES: Option<Resumes<Self>> = Some(Resumes { lost: Self::lost });
     const RESIZES: bool = true;
-    const TAKES_RUNS: bool = true;
-    const BROADCAST_COMMAND: Option<&'static str> = Some(command::BROADCAST);
+    const FAST_PATHS: FastPaths<Self> = FastPaths {
+        messages: Some(Self::messages),
+        broadcasts: Some((command::BROADCAST, Self::broadcasts)),
+        use_memory: Some(|chat, memory| chat.log.use_memory(memory)),
+    };
 
     type Event = ChatEvent;
     type Options = Options;
@@ -327,10 +351,6 @@ impl Protocol for Chat {
             gaps: Vec::new(),
             announces_at: None,
         }
-    }
-
-    fn use_memory(&mut self, memory: Memory) {
-        self.log.use_memory(memory);
     }
 
     fn longest_command(limits: &Limits) -> usize {
@@ -367,15 +387,6 @@ impl Protocol for Chat {
         notify(&mut self.history, cx, Notification::Down(peer), b"");
     }
 
-    fn lost(&mut self, cx: &mut Cx<'_>, peer: u32, count: u64) {
-        notify(
-            &mut self.history,
-            cx,
-            Notification::Gap { peer, count },
-            b"",
-        );
-    }
-
     fn message(
         &mut self,
         cx: &mut Cx<'_>,
@@ -389,16 +400,6 @@ impl Protocol for Chat {
         }
         self.count_dropped(cx.now(), peer);
         Ok(Receipt::Missed)
-    }
-
-    fn messages(&mut self, cx: &mut Cx<'_>, peer: u32, conn: Conn, run: &mut Run<'_>) {
-        if self.gaps.is_empty() {
-            self.record_run(cx, peer, Some(conn), run);
-        }
-    }
-
-    fn broadcasts(&mut self, cx: &mut Cx<'_>, _: Conn, run: &mut Run<'_>) {
-        self.record_run(cx, self.id, None, run);
     }
 
     fn command(&mut self, cx: &mut Cx<'_>, client: Conn, command: Command<'_>) {
@@ -465,8 +466,11 @@ impl Protocol for Chat {
         self.announce_gaps(cx);
     }
 
-    fn log_size(&self) -> (u64, u64) {
-        (self.texts(), self.bytes())
+    fn metrics(&self) -> ProtocolMetrics {
+        ProtocolMetrics {
+            log_size: (self.texts(), self.bytes()),
+            ..ProtocolMetrics::default()
+        }
     }
 
     fn shared(&self, from: u64, to: u64) -> &[u8] {

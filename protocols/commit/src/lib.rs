@@ -161,8 +161,8 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use chatroom_core::{
-    CloseReason, ConfigError, Context, Limits, MAX_SERVERS, Node, Protocol, ProtocolGauge, Receipt,
-    Refusal, Warning, lacks_majority,
+    CloseReason, ConfigError, Context, FailStop, Greets, Limits, MAX_SERVERS, Node, Protocol,
+    ProtocolMetrics, Receipt, Refusal, Warning, lacks_majority,
 };
 use chatroom_machine::{Conn, Duration, Instant, Volume, VolumeId, VolumeKind};
 use core::fmt::{Display, Write};
@@ -429,6 +429,22 @@ impl<R: Rules> Commit<R> {
         self.ledger.journal.store_held(cx);
         cx.shut_down();
     }
+
+    fn failed(&mut self, cx: &mut Cx<'_>) {
+        if !self.crashing {
+            self.leave_as_failed(cx);
+        }
+    }
+
+    fn revived(&mut self, cx: &mut Cx<'_>) {
+        self.failed = false;
+        self.grace = Some(self.grace_from(cx));
+        self.seek_membership(cx);
+    }
+
+    fn connected(&mut self, cx: &mut Cx<'_>, client: Conn) {
+        self.announcer.connected(cx, client);
+    }
 }
 
 impl<R: Rules> Protocol for Commit<R> {
@@ -437,7 +453,10 @@ impl<R: Rules> Protocol for Commit<R> {
     const OLDEST_VERSION: u32 = 2;
     /// A stalled server must behave as if it had crashed, because the other members commit without
     /// a server that they suspect.
-    const FAIL_STOP: bool = true;
+    const FAIL_STOP: Option<FailStop<Self>> = Some(FailStop {
+        failed: Self::failed,
+        revived: Self::revived,
+    });
     const VOLUMES: &'static [Volume] = &[Volume {
         name: "dt-log",
         kind: VolumeKind::Log,
@@ -445,7 +464,9 @@ impl<R: Rules> Protocol for Commit<R> {
 
     /// The number of servers is fixed, because a term's coordinator is the term modulo that number.
     const GROWS: bool = false;
-    const GREETS: bool = true;
+    const GREETS: Option<Greets<Self>> = Some(Greets {
+        connected: Self::connected,
+    });
 
     type Event = CommitEvent;
     type Options = Options<R>;
@@ -579,18 +600,6 @@ impl<R: Rules> Protocol for Commit<R> {
         }
     }
 
-    fn failed(&mut self, cx: &mut Cx<'_>) {
-        if !self.crashing {
-            self.leave_as_failed(cx);
-        }
-    }
-
-    fn revived(&mut self, cx: &mut Cx<'_>) {
-        self.failed = false;
-        self.grace = Some(self.grace_from(cx));
-        self.seek_membership(cx);
-    }
-
     fn message(
         &mut self,
         cx: &mut Cx<'_>,
@@ -609,10 +618,6 @@ impl<R: Rules> Protocol for Commit<R> {
             self.handle_message(cx, peer, message)?;
         }
         Ok(Receipt::Kept)
-    }
-
-    fn connected(&mut self, cx: &mut Cx<'_>, client: Conn) {
-        self.announcer.connected(cx, client);
     }
 
     fn command(&mut self, cx: &mut Cx<'_>, client: Conn, command: Command) {
@@ -647,8 +652,11 @@ impl<R: Rules> Protocol for Commit<R> {
         }
     }
 
-    fn gauges(&self) -> Vec<ProtocolGauge> {
-        gauges::gauges(self.id, self.coordinator(), self.mode == Mode::Member)
+    fn metrics(&self) -> ProtocolMetrics {
+        ProtocolMetrics {
+            gauges: gauges::gauges(self.id, self.coordinator(), self.mode == Mode::Member),
+            ..ProtocolMetrics::default()
+        }
     }
 
     fn warnings(&self) -> Vec<Warning> {

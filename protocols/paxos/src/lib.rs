@@ -129,8 +129,8 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_consensus::{Consensus, PAUSE};
 use chatroom_core::{
-    CloseReason, Context, Limits, Protocol, ProtocolGauge, Receipt, Refusal, SAFE_TEXT, SUSPICION,
-    Times, Warning,
+    CloseReason, Context, Frames, Limits, Protocol, ProtocolMetrics, Receipt, Refusal, SAFE_TEXT,
+    SUSPICION, Times, Warning,
 };
 use chatroom_machine::{Conn, Duration, Instant, Volume, VolumeId, VolumeKind};
 
@@ -311,6 +311,11 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             Message::Diverged(slot) => self.exit_diverged(cx, slot),
         }
     }
+
+    fn parse_frame<'a>(limits: &Limits, frame: &'a [u8]) -> Result<Command<'a>, String> {
+        let line = chatroom_store::replica::framing::decode(frame)?;
+        command::parse::<S>(&line, max_command_len(limits)).map(Command::into_owned)
+    }
 }
 
 impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
@@ -339,7 +344,14 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
     };
     const OLDEST_VERSION: u32 = if S::LATEST_RULES > 0 { 4 } else { 2 };
     const BYTES: bool = true;
-    const FRAMES: bool = S::FRAMES;
+    const FRAMES: Option<Frames<Self>> = if S::FRAMES {
+        Some(Frames {
+            parse: Self::parse_frame,
+            ..Frames::TEXT
+        })
+    } else {
+        None
+    };
     const FLUSHES: bool = true;
 
     type Event = PaxosEvent;
@@ -419,11 +431,6 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
 
     fn longest_published(limits: &Limits) -> usize {
         limits.text
-    }
-
-    fn parse_frame<'a>(limits: &Limits, frame: &'a [u8]) -> Result<Command<'a>, String> {
-        let line = chatroom_store::replica::framing::decode(frame)?;
-        command::parse::<S>(&line, max_command_len(limits)).map(Command::into_owned)
     }
 
     fn parse<'a>(limits: &Limits, line: &'a str) -> Result<Command<'a>, String> {
@@ -548,15 +555,15 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
         self.command(cx, client, Command::Status);
     }
 
-    fn log_size(&self) -> (u64, u64) {
-        self.machine().size()
-    }
-
-    fn gauges(&self) -> Vec<ProtocolGauge> {
+    fn metrics(&self) -> ProtocolMetrics {
         let mut gauges = self.report().gauges();
         gauges.extend(self.usage_gauges());
         gauges.extend(self.space.shortage.gauges());
-        gauges
+        ProtocolMetrics {
+            log_size: self.machine().size(),
+            gauges,
+            ..ProtocolMetrics::default()
+        }
     }
 
     fn warnings(&self) -> Vec<Warning> {

@@ -210,7 +210,7 @@ impl<P: Protocol + 'static> Simulation<P> {
     /// If the protocol [resumes](Protocol::RESUMES) sessions, which relies on counting messages.
     pub fn unreliable_messages(mut self) -> Self {
         assert!(
-            !P::RESUMES,
+            P::RESUMES.is_none(),
             "unreliable messages for {}: expected a protocol without RESUMES",
             P::WORD
         );

@@ -2,7 +2,7 @@
 //! their addresses.
 
 use chatroom_chat::{Chat, ChatEvent};
-use chatroom_core::{CloseReason, Config, Context, Limits, Protocol, Receipt};
+use chatroom_core::{CloseReason, Config, Context, Limits, Protocol, Receipt, Resumes};
 use chatroom_machine::{Conn, Instant, Role};
 
 type Cx<'a> = Context<'a, ChatEvent>;
@@ -21,7 +21,9 @@ pub(super) enum Command<'a> {
 
 impl Protocol for Room {
     const WORD: &'static str = Chat::WORD;
-    const RESUMES: bool = Chat::RESUMES;
+    const RESUMES: Option<Resumes<Self>> = Some(Resumes {
+        lost: |room, cx, peer, count| room.chat.lost(cx, peer, count),
+    });
     type Event = ChatEvent;
     /// The names of all servers, by id.
     type Options = Vec<String>;
@@ -64,10 +66,6 @@ impl Protocol for Room {
 
     fn peer_down(&mut self, cx: &mut Cx<'_>, peer: u32) {
         self.chat.peer_down(cx, peer);
-    }
-
-    fn lost(&mut self, cx: &mut Cx<'_>, peer: u32, count: u64) {
-        self.chat.lost(cx, peer, count);
     }
 
     fn message(

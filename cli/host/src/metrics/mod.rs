@@ -63,6 +63,7 @@ impl Measurement {
     /// Measures a server.
     #[must_use]
     pub(crate) fn of<P: Protocol>(node: &Node<P>) -> Self {
+        let metrics = node.protocol().metrics();
         Self {
             counters: node.counters().clone(),
             gauges: node.gauges(),
@@ -70,9 +71,9 @@ impl Measurement {
             servers: node.servers(),
             sessions: node.sessions().collect(),
             unready: node.unready(),
-            log: node.protocol().log_size(),
-            protocol: node.protocol().gauges(),
-            named: node.protocol().named_gauges(),
+            log: metrics.log_size,
+            protocol: metrics.gauges,
+            named: metrics.named_gauges,
         }
     }
 }

@@ -21,7 +21,7 @@ use crate::state::State;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use chatroom_core::{CloseReason, Config, Limits, Protocol, Receipt};
+use chatroom_core::{CloseReason, Config, Frames, Limits, Protocol, Receipt};
 use chatroom_machine::{Conn, Duration, Instant, Role, Volume, VolumeId};
 
 macro_rules! injected_bugs {
@@ -478,7 +478,14 @@ impl Protocol for Flawed {
     const BYTES: bool = true;
     const RESIZES: bool = Agents::RESIZES;
     const MIXES_SIZES: bool = Agents::MIXES_SIZES;
-    const FRAMES: bool = true;
+    const FRAMES: Option<Frames<Self>> = Some(Frames {
+        parse: Agents::parse_frame,
+        begins: |flawed, first_bytes| flawed.agents.begins_frames(first_bytes),
+        longest: Agents::longest_frame,
+        command: |flawed, cx, client, command, frame| {
+            flawed.agents.framed_command(cx, client, command, frame);
+        },
+    });
     const FLUSHES: bool = true;
     const VOLUMES: &'static [Volume] = Agents::VOLUMES;
     type Event = AgentsEvent;
@@ -515,28 +522,6 @@ impl Protocol for Flawed {
 
     fn parse<'a>(limits: &Limits, line: &'a str) -> Result<Command<'a>, String> {
         Agents::parse(limits, line)
-    }
-
-    fn begins_frames(&self, first_bytes: &[u8]) -> bool {
-        self.agents.begins_frames(first_bytes)
-    }
-
-    fn longest_frame(limits: &Limits) -> usize {
-        Agents::longest_frame(limits)
-    }
-
-    fn parse_frame<'a>(limits: &Limits, frame: &'a [u8]) -> Result<Command<'a>, String> {
-        Agents::parse_frame(limits, frame)
-    }
-
-    fn framed_command(
-        &mut self,
-        cx: &mut Cx<'_>,
-        client: Conn,
-        command: Command<'_>,
-        frame: &[u8],
-    ) {
-        self.agents.framed_command(cx, client, command, frame);
     }
 
     fn client_finished(&mut self, client: Conn) -> bool {

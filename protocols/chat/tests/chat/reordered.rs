@@ -3,7 +3,7 @@
 use crate::order::keeps_order;
 use crate::random_grid::search;
 use chatroom_chat::{Chat, ChatEvent, Config, Options};
-use chatroom_core::{CloseReason, Context, Limits, Protocol, Receipt, Run};
+use chatroom_core::{CloseReason, Context, FastPaths, Limits, Protocol, Receipt, Resumes, Run};
 use chatroom_machine::Conn;
 use std::borrow::Borrow;
 
@@ -18,10 +18,28 @@ impl<const BATCH: usize> Borrow<Chat> for Swapping<BATCH> {
 
 type Cx<'a> = Context<'a, ChatEvent>;
 
+impl<const BATCH: usize> Swapping<BATCH> {
+    fn messages(&mut self, cx: &mut Cx<'_>, peer: u32, conn: Conn, run: &mut Run<'_>) {
+        let mut texts: Vec<_> = run.collect();
+        let count = texts.len();
+        if count >= BATCH {
+            texts.swap(count - 2, count - 1);
+        }
+        for text in texts {
+            self.0.message(cx, peer, conn, text).expect("there is room");
+        }
+    }
+}
+
 impl<const BATCH: usize> Protocol for Swapping<BATCH> {
     const WORD: &'static str = Chat::WORD;
-    const RESUMES: bool = true;
-    const TAKES_RUNS: bool = true;
+    const RESUMES: Option<Resumes<Self>> = Some(Resumes {
+        lost: |_, _, _, _| {},
+    });
+    const FAST_PATHS: FastPaths<Self> = FastPaths {
+        messages: Some(Self::messages),
+        ..FastPaths::NONE
+    };
     type Event = ChatEvent;
     type Options = Options;
     type Command<'a> = <Chat as Protocol>::Command<'a>;
@@ -50,17 +68,6 @@ impl<const BATCH: usize> Protocol for Swapping<BATCH> {
         text: &[u8],
     ) -> Result<Receipt, CloseReason> {
         self.0.message(cx, peer, conn, text)
-    }
-
-    fn messages(&mut self, cx: &mut Cx<'_>, peer: u32, conn: Conn, run: &mut Run<'_>) {
-        let mut texts: Vec<_> = run.collect();
-        let count = texts.len();
-        if count >= BATCH {
-            texts.swap(count - 2, count - 1);
-        }
-        for text in texts {
-            self.0.message(cx, peer, conn, text).expect("there is room");
-        }
     }
 }
 

@@ -80,7 +80,7 @@ fn agents_report_whether_they_have_a_quorum() {
         config.protocol.agents = vec![store];
         let mut server = recovered(Node::<Agents>::new(config).expect("the defaults"), &[]);
         store_all(&mut server, Instant::ZERO);
-        let mut gauges = server.protocol().gauges().into_iter();
+        let mut gauges = server.protocol().metrics().gauges.into_iter();
         gauges
             .find(|metric| metric.name == "quorum")
             .map(|metric| metric.values[0].1)

@@ -2,8 +2,8 @@
 
 use chatroom_chat::Chat;
 use chatroom_core::{
-    CloseReason, Config, Context, Limits, MASTERS, NoEvent, Node, Protocol, Receipt, ServiceList,
-    Services,
+    CloseReason, Config, Context, Greets, Limits, MASTERS, NoEvent, Node, Protocol, Receipt,
+    ServiceList, Services,
 };
 use chatroom_machine::{Conn, Duration, Instant, Machine, Volume, VolumeId, VolumeKind};
 use chatroom_replication_checker::services::{ARRIVAL, INVENTED, ORDER, Together};
@@ -136,7 +136,12 @@ impl Probe {
 impl Protocol for Probe {
     const WORD: &'static str = "probe";
     const VERSION: u32 = 3;
-    const GREETS: bool = true;
+    const GREETS: Option<Greets<Self>> = Some(Greets {
+        connected: |probe, cx, client| {
+            probe.note("connected");
+            cx.reply(client, b"welcome\n");
+        },
+    });
     const VOLUMES: &'static [Volume] = &[Volume {
         name: "log",
         kind: VolumeKind::Log,
@@ -193,11 +198,6 @@ impl Protocol for Probe {
             b"fault" => Err(CloseReason::Malformed),
             _ => Ok(Receipt::Kept),
         }
-    }
-
-    fn connected(&mut self, cx: &mut Context<'_, NoEvent>, client: Conn) {
-        self.note("connected");
-        cx.reply(client, b"welcome\n");
     }
 
     fn command(&mut self, cx: &mut Context<'_, NoEvent>, client: Conn, command: Vec<&str>) {

@@ -67,7 +67,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_core::{
-    CloseReason, ConfigError, Limits, Protocol, ProtocolGauge, Receipt, Refusal, Times,
+    CloseReason, ConfigError, Greets, Limits, Protocol, ProtocolMetrics, Receipt, Refusal, Times,
     lacks_majority,
 };
 use chatroom_machine::{Conn, Duration, Instant, Volume, VolumeId, VolumeKind};
@@ -332,6 +332,10 @@ impl<R: Rules> PaxosCommit<R> {
             Message::Outcome(number, commit) => self.handle_outcome(cx, number, commit),
         }
     }
+
+    fn connected(&mut self, cx: &mut Cx<'_>, client: Conn) {
+        self.announcer.connected(cx, client);
+    }
 }
 
 impl<R: Rules> Protocol for PaxosCommit<R> {
@@ -344,7 +348,9 @@ impl<R: Rules> Protocol for PaxosCommit<R> {
 
     /// The number of servers is fixed, because a ballot's owner is the ballot modulo that number.
     const GROWS: bool = false;
-    const GREETS: bool = true;
+    const GREETS: Option<Greets<Self>> = Some(Greets {
+        connected: Self::connected,
+    });
 
     type Event = CommitEvent;
     type Options = Options<R>;
@@ -510,10 +516,6 @@ impl<R: Rules> Protocol for PaxosCommit<R> {
         Ok(Receipt::Kept)
     }
 
-    fn connected(&mut self, cx: &mut Cx<'_>, client: Conn) {
-        self.announcer.connected(cx, client);
-    }
-
     fn command(&mut self, cx: &mut Cx<'_>, client: Conn, command: Command) {
         if self.crashing {
             return;
@@ -571,8 +573,11 @@ impl<R: Rules> Protocol for PaxosCommit<R> {
         }
     }
 
-    fn gauges(&self) -> Vec<ProtocolGauge> {
-        gauges(self.id, self.leader(), self.has_quorum())
+    fn metrics(&self) -> ProtocolMetrics {
+        ProtocolMetrics {
+            gauges: gauges(self.id, self.leader(), self.has_quorum()),
+            ..ProtocolMetrics::default()
+        }
     }
 
     fn status(&mut self, cx: &mut Cx<'_>, client: Conn) {

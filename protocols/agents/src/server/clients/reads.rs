@@ -96,7 +96,7 @@ mod tests {
                 }
             }
         }
-        let gauges = node.protocol().named_gauges();
+        let gauges = node.protocol().metrics().named_gauges;
         let leads = gauges.iter().find(|gauge| gauge.name == "agent_leads");
         assert_eq!(leads.expect("a gauge").values, [("store".into(), 1)]);
         let handled = gauges.iter().find(|gauge| gauge.name == "agent_messages");
