@@ -1,4 +1,4 @@
-"""tools/bench/entities.py runs, without its peers. It needs wrk, and `cargo build -p chatroom-entity --examples`."""
+"""tools/bench/entities.py runs, without workerd. It needs wrk, and `cargo build -p chatroom-entity --examples`."""
 
 import contextlib
 import io
@@ -14,7 +14,7 @@ from tests.support import ENVIRONMENT, ROOT, program, rust_example
 # isort: split
 import entities
 from syncs import counting_syncs, perf_command
-from systems import Build, Failure, Ours, Restate, Workerd
+from systems import Build, Failure, Ours, Workerd
 
 BENCH = ROOT / "tools/bench"
 
@@ -80,13 +80,13 @@ class Benchmark(unittest.TestCase):
         self.assertIn("| Python, 1 server, b | 0.20; 5.00 |", printed.getvalue())
         self.assertIn("| read an item ÷ read a field | 5.00 | 2.00 |", printed.getvalue())
 
-    def test_the_ratio_divides_our_median_by_the_best_peers(self):
+    def test_the_ratio_divides_our_median_by_that_of_workerd(self):
         ours = Ours(BENCH / "subjects/on_chatroom.py", io=True, servers=1, workers=1)
-        rates = {Restate(ROOT): [100, 100, 900], Workerd(ROOT): [100, 400, 500], ours: [10, 1000, 2000]}
+        rates = {Workerd(ROOT): [100, 400, 500], ours: [10, 1000, 2000]}
         results = entities.Results(list(rates), ["hot"])
         for subject, figures in rates.items():
             results.samples[subject, "hot"] = [entities.Sample(rate, {}) for rate in figures]
-        self.assertEqual([results.rate_cell(subject, "hot") for subject in rates], ["100", "400", "1,000 (2.50)"])
+        self.assertEqual([results.rate_cell(subject, "hot") for subject in rates], ["400", "1,000 (2.50)"])
 
     def test_what_is_missing_or_unknown_is_named(self):
         self.assertIn("error: wrk is not on the PATH", bench("--only=python", PATH="").stderr)

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Compares entities with Restate, Durable Objects on workerd, and DBOS: calls a second over HTTP, and their cost.
+"""Compares entities with Durable Objects on workerd: calls a second over HTTP, and their cost.
 
     ./build && cargo build --release -p chatroom-entity --example bench
     python3 tools/bench/entities.py
@@ -7,8 +7,8 @@
     python3 tools/bench/entities.py --only python --servers 1 --build ../old/chatroom --build target/release/chatroom
     python3 tools/bench/entities.py --only python --servers 1 --rows compute --workers 1,2
 
-It needs Linux and wrk. The peers also need x86-64, npm, PostgreSQL's server, and either root or user namespaces: they
-are installed into --peers, and then everything runs in a network namespace with loopback alone. The program is
+It needs Linux and wrk. workerd also needs x86-64, npm, and either root or user namespaces: it is installed into
+--workerd, and then everything runs in a network namespace with loopback alone. The program is
 target/release/chatroom or $CHATROOM_TEST_BINARY. All state is in $TMPDIR, which must be on a disk. Counting syncs
 needs perf, root, and ext4, XFS or Btrfs. The row `models` needs pydantic.
 
@@ -16,20 +16,13 @@ The systems take turns, and begin each round with empty state. A client has one 
 is not measured, and a warm-up counts only for the costs. After each row, the stored state must agree with the number
 of replies. The state of 2 KB is a cart of 20 lines, of which a call changes one. The hook looks a token up in memory.
 
-Each system syncs a change before it replies, and runs its handlers in one process. The peers have one node, even where
-we have three, and their telemetry is off. All programs and configurations are in subjects/.
+Each system syncs a change before it replies, and runs its handlers in one process. workerd has one node, even where
+we have three. All programs and configurations are in subjects/.
 
     ours     `chatroom run` with its defaults. The subjects `-no-io` declare that their handlers do no I/O.
              A cart's lines are dataclasses or structs.
-    restate  Virtual objects in Python, served by Granian over HTTP/2. Reads are shared handlers, and a catalogue's
-             state is lazy. The server is tuned to one partition and no retention of journals. A cart's lines are
-             dicts. It has no hook, so the handler checks the token.
     workerd  Durable Objects in JavaScript, called by RPC, with SQLite on the local disk and no eviction. The Worker
              before them checks the token.
-    dbos     Python behind FastAPI and Uvicorn, on PostgreSQL with its defaults. A change is a workflow with one
-             transaction at READ COMMITTED, a relay has a child workflow, and a read is a transaction alone. One
-             statement reads and changes an item, or a cart in JSONB. A dependency of FastAPI checks the token.
-             `dbos-plain` has a workflow only for the relay. That is just as durable, but leaves little of DBOS.
 """
 from __future__ import annotations
 
@@ -53,7 +46,7 @@ from typing import Any, TypeVar
 from syncs import counting_syncs, perf_command
 
 # This import also finds the kit.
-from systems import LOGIN, PEERS, PORT, SUBJECTS, TIMEOUT, Build, Failure, Ours, Peer, Running, isolate, serving, tool
+from systems import LOGIN, PORT, SUBJECTS, TIMEOUT, Build, Failure, Ours, Running, Workerd, isolate, serving, tool
 
 # isort: split
 from kit import ROOT, until
@@ -66,7 +59,7 @@ ROLES = {"run": "gateway and supervisor", "serve": "server", "other": "worker"}
 WARM_UP = 0.1
 NUMBER = '{"number":%d}'
 
-Subject = TypeVar("Subject", bound="Ours | Peer")
+Subject = TypeVar("Subject", bound="Ours | Workerd")
 
 
 @dataclass(frozen=True)
@@ -210,7 +203,7 @@ def measure(system: Running, name: str, seconds: float) -> Sample:
     return Sample(rate, cost, None if syncs is None else syncs / replies)
 
 
-def measure_all(subject: Ours | Peer, rows: list[str], seconds: float) -> dict[str, Sample]:
+def measure_all(subject: Ours | Workerd, rows: list[str], seconds: float) -> dict[str, Sample]:
     """Measures the rows that a subject has, with one start for each variant."""
     variants = defaultdict(list)
     for row in rows:
@@ -232,24 +225,25 @@ def print_table(caption: str, head: list[str], lines: Iterable[list[str]]) -> No
 class Results:
     """The samples of each subject and row."""
 
-    def __init__(self, subjects: list[Ours | Peer], rows: list[str]) -> None:
+    def __init__(self, subjects: list[Ours | Workerd], rows: list[str]) -> None:
         self.subjects = subjects
         self.rows = rows
-        self.samples: dict[tuple[Ours | Peer, str], list[Sample]] = defaultdict(list)
+        self.samples: dict[tuple[Ours | Workerd, str], list[Sample]] = defaultdict(list)
 
-    def rate(self, subject: Ours | Peer, row: str) -> float:
+    def rate(self, subject: Ours | Workerd, row: str) -> float:
         return statistics.median(sample.rate for sample in self.samples[subject, row])
 
-    def rate_cell(self, subject: Ours | Peer, row: str) -> str:
-        peers = [peer for peer in self.subjects if isinstance(peer, Peer) and self.samples[peer, row]]
-        best = max((self.rate(peer, row) for peer in peers), default=0)
+    def rate_cell(self, subject: Ours | Workerd, row: str) -> str:
         rate = self.rate(subject, row)
-        return f"{rate:,.0f} ({rate / best:.2f})" if best and isinstance(subject, Ours) else f"{rate:,.0f}"
+        for peer in self.subjects:
+            if isinstance(subject, Ours) and isinstance(peer, Workerd) and self.samples[peer, row]:
+                return f"{rate:,.0f} ({rate / self.rate(peer, row):.2f})"
+        return f"{rate:,.0f}"
 
-    def cost(self, subject: Ours | Peer, row: str) -> float:
+    def cost(self, subject: Ours | Workerd, row: str) -> float:
         return statistics.median(sum(sample.cost.values()) for sample in self.samples[subject, row])
 
-    def cost_cell(self, subject: Ours | Peer, row: str) -> str:
+    def cost_cell(self, subject: Ours | Workerd, row: str) -> str:
         counts = [sample.syncs for sample in self.samples[subject, row] if sample.syncs is not None]
         syncs = f"{statistics.median(counts):.2f}" if counts else "–"
         return f"{self.cost(subject, row):,.0f}; {syncs}"
@@ -257,7 +251,7 @@ class Results:
     def save(self, path: Path) -> None:
         """Writes the samples of every round as JSON, which plot.py reads."""
         series = [
-            {"subject": subject.title, "peer": isinstance(subject, Peer), "workload": ROWS[row].title,
+            {"subject": subject.title, "peer": isinstance(subject, Workerd), "workload": ROWS[row].title,
              "samples": [asdict(sample) for sample in samples]}
             for subject in self.subjects for row in self.rows if (samples := self.samples[subject, row])
         ]
@@ -294,7 +288,7 @@ class Results:
         self.print(f"Processor time for one call; calls a second. Both are divided by those of {base.name}:", cell, others)
 
 
-def run(subjects: list[Ours | Peer], rows: list[str], rounds: int, seconds: float) -> Results:
+def run(subjects: list[Ours | Workerd], rows: list[str], rounds: int, seconds: float) -> Results:
     results = Results(subjects, rows)
     for turn in range(rounds):
         # Each round begins with another subject.
@@ -328,13 +322,13 @@ def parse_arguments() -> argparse.Namespace:
     def option(name: str, kind: Callable[[str], object], default: str, meaning: str) -> None:
         parser.add_argument(name, type=kind, default=default, help=f"{meaning} (default: %(default)s)")
 
-    option("--only", some_of([*PEERS, *OURS]), ",".join([*PEERS, *OURS]), "the subjects")
+    option("--only", some_of(["workerd", *OURS]), ",".join(["workerd", *OURS]), "the subjects")
     option("--rows", some_of(ROWS), ",".join(COMMON_ROWS), f"the workloads; Python also has {','.join(PYTHON_ROWS)}")
     option("--servers", some_of(range(1, 10)), "1,3", "the numbers of our servers")
     option("--workers", some_of(range(1, 17)), "1", "the numbers of our workers")
     option("--seconds", float, "5", "how long a row is measured")
     option("--rounds", int, "3", "how often; the tables have the medians")
-    option("--peers", Path, str(ROOT / "target/peers"), "where the peers are installed")
+    option("--workerd", Path, str(ROOT / "target/peers/workerd"), "where workerd is installed")
     option("--rust", Path, str(ROOT / "target/release/examples/bench"), "the executable of subjects/on_chatroom.rs")
     parser.add_argument("--build", type=Build.parse, action="append", metavar="PROGRAM[:PACKAGE]",
                         help="our program, with the Python package that it embeds or the one in the folder PACKAGE; "
@@ -359,7 +353,7 @@ def parse_arguments() -> argparse.Namespace:
 
 def main() -> None:
     args = parse_arguments()
-    peers = [PEERS[name](args.peers.resolve() / name.removesuffix("-plain")) for name in args.only if name in PEERS]
+    peers = [Workerd(args.workerd.resolve())] if "workerd" in args.only else []
     apps = {"python": SUBJECTS / "on_chatroom.py", "rust": args.rust.resolve()}
     builds = args.build or [Build()]
     ours = [
@@ -368,8 +362,8 @@ def main() -> None:
         for build in builds
     ]
     tool("wrk", "the package wrk")
-    subjects: list[Ours | Peer] = [*peers, *ours]
-    # A missing build is reported before the peers are installed.
+    subjects: list[Ours | Workerd] = [*peers, *ours]
+    # A missing build is reported before workerd is installed.
     for subject in reversed(subjects):
         subject.prepare()
     if peers:
@@ -377,7 +371,7 @@ def main() -> None:
     if not perf_command():
         print("warning: syncs are not counted, which needs perf, root, and $TMPDIR on ext4, XFS or Btrfs", file=sys.stderr)
     results = run(subjects, args.rows, args.rounds, args.seconds)
-    ratios = "; in brackets, divided by those of the best peer" if peers and ours else ""
+    ratios = "; in brackets, divided by those of workerd" if peers and ours else ""
     results.print(f"Calls a second{ratios}:", results.rate_cell, subjects)
     results.print("Processor time in µs; syncs. Both are for one call, over all processes:", results.cost_cell, subjects)
     if args.cpu:

@@ -27,7 +27,7 @@ def delivery_cost(rows: list[Series]) -> Figure:
     costs = {row["subject"]: 1000 * statistics.median(row["values"]) for row in rows}
     subjects = sorted(costs, key=costs.__getitem__, reverse=True)
 
-    figure = Figure(figsize=(7, 2.6), layout="constrained")
+    figure = Figure(figsize=(7, 0.8 + 0.3 * len(subjects)), layout="constrained")
     axes = figure.add_subplot()
     bars = axes.barh([NAMES.get(subject, subject) for subject in subjects], [costs[subject] for subject in subjects],
                      color=["tab:blue" if subject in OURS else "darkgray" for subject in subjects])

@@ -5,18 +5,13 @@
 set -eu
 cd "$(dirname "$0")/../.."
 work=target/report
-mkdir -p "$work/minichat"
+mkdir -p "$work"
 
 ./build
 cargo build --release --locked -p chatroom-bench
 bench=$(cargo metadata --format-version 1 --no-deps | sed 's/.*"target_directory":"\([^"]*\)".*/\1/')/release/chatroom-bench
 
-# An upper bound: a server without limits or checks.
-cc -O2 -o "$work/minichat/minichat" tools/bench/minichat.c
-printf '#!/bin/sh\nexec ./minichat "$@"\n' >"$work/minichat/process"
-chmod +x "$work/minichat/process"
-
-set -- "$bench" --server "minichat=$work/minichat" --json "$work/figures.json" "$@"
+set -- "$bench" --json "$work/figures.json" "$@"
 # In a separate network namespace, where no port is taken, or without one if that is not allowed.
 if unshare -rn ip link set lo up 2>/dev/null; then
     exec unshare -rn sh -c 'ip link set lo up && exec "$@"' sh "$@"

@@ -10,14 +10,15 @@ import signal
 import subprocess
 import sys
 import tempfile
+import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-# This import also finds the kit.
-from application import descendants, processor_time
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests/support/kit"))
+
 from kit import ENVIRONMENT, HOSTS, PROGRAM, until
 
 SUBJECTS = Path(__file__).resolve().with_name("subjects")
@@ -26,8 +27,6 @@ PORT = 8080
 LOGIN = "Bearer tulip"
 # In seconds, for a start and for a call.
 TIMEOUT = 90
-# The id of the user and the group that root gives to PostgreSQL.
-NOBODY = 65534
 
 
 class Failure(Exception):
@@ -41,6 +40,23 @@ def tool(name: str, source: str) -> str:
     return path
 
 
+def descendants(pid: int) -> list[int]:
+    """Returns a process's id, and those of all processes below it."""
+    found = [pid]
+    for children in Path(f"/proc/{pid}/task").glob("*/children"):
+        # A thread may end meanwhile.
+        with contextlib.suppress(OSError):
+            for child in children.read_text().split():
+                found += descendants(int(child))
+    return found
+
+
+def processor_time(pid: int) -> float:
+    """Returns the seconds that all threads of a process have run."""
+    # The clock of another process: clock_getcpuclockid(3).
+    return time.clock_gettime((~pid << 3) | 2)
+
+
 class Running:
     """The processes of a system, which serves HTTP at `host`."""
 
@@ -49,30 +65,19 @@ class Running:
         self.host = host
         self.variant = variant
         self.log = folder / "log"
-        # Each with the signal that ends it.
-        self.processes: dict[subprocess.Popen[bytes], int] = {}
+        self.processes: list[subprocess.Popen[bytes]] = []
 
-    def start(self, *command: str | Path, stop: int = signal.SIGKILL, **options: Any) -> subprocess.Popen[bytes]:
-        # No setting of the user's reaches a peer, such as a key for its makers' cloud.
-        bare = {"PATH": os.environ["PATH"], "HOME": str(self.folder), "DO_NOT_TRACK": "1",
-                "AWS_EC2_METADATA_DISABLED": "true"}
-        options["env"] = {**options.get("env", bare), "BENCH_VARIANT": self.variant}
+    def start(self, *command: str | Path, env: dict[str, str] | None = None) -> None:
+        # No setting of the user's reaches workerd, such as a key for its makers' cloud.
+        bare = {"PATH": os.environ["PATH"], "HOME": str(self.folder), "DO_NOT_TRACK": "1"}
+        environment = {**(env or bare), "BENCH_VARIANT": self.variant}
         with self.log.open("a") as log:
-            process = subprocess.Popen(command, cwd=self.folder, stdin=subprocess.DEVNULL, stdout=log, stderr=log,
-                                       start_new_session=True, **options)
-        self.processes[process] = stop
-        return process
+            self.processes.append(subprocess.Popen(command, cwd=self.folder, env=environment, stdin=subprocess.DEVNULL,
+                                                   stdout=log, stderr=log, start_new_session=True))
 
-    def finish(self, *command: str | Path, **options: Any) -> None:
-        process = self.start(*command, **options)
-        status = process.wait()
-        del self.processes[process]
-        if status != 0:
-            raise Failure(f"{command[0]} ended with status {status}")
-
-    def post(self, path: str, body: object, port: int = PORT, login: str = LOGIN) -> Any:
+    def post(self, path: str, body: object, login: str = LOGIN) -> Any:
         headers = {"Content-Type": "application/json", "Authorization": login}
-        with contextlib.closing(http.client.HTTPConnection(self.host, port, timeout=TIMEOUT)) as connection:
+        with contextlib.closing(http.client.HTTPConnection(self.host, PORT, timeout=TIMEOUT)) as connection:
             connection.request("POST", path, json.dumps(body), headers)
             response = connection.getresponse()
             text = response.read().decode()
@@ -110,12 +115,7 @@ class Running:
         return times
 
     def stop(self) -> None:
-        pids = self.pids()
-        for process, number in self.processes.items():
-            process.send_signal(number)
-            with contextlib.suppress(subprocess.TimeoutExpired):
-                process.wait(10)
-        for pid in pids:
+        for pid in self.pids():
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
         for process in self.processes:
@@ -179,7 +179,7 @@ class Ours:
 
     def start(self, system: Running) -> None:
         system.host = next(HOSTS)
-        # Our workers get the same Python as the peers'.
+        # Our workers get the Python that runs this script.
         path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
         environment = {**ENVIRONMENT, "PATH": path, "BENCH_NO_IO": "0" if self.io else "1"}
         if self.build.name:
@@ -191,59 +191,24 @@ class Ours:
 
 
 @dataclass(frozen=True)
-class Peer:
-    """Another system, whose packages are installed in `home`."""
+class Workerd:
+    """The system that we compare with, whose package is installed in `home`."""
 
     home: Path
-    title = ""
-    NPM = ""
-    PIP = ""
-
-    @property
-    def python(self) -> Path:
-        return self.home / "venv/bin/python"
+    title = "workerd 1.20261211.1"
+    PACKAGE = "@cloudflare/workerd-linux-64@1.20261211.1"
 
     def prepare(self) -> None:
-        """Installs the packages, unless exactly these are there."""
+        """Installs the package, unless exactly this version is there."""
         record = self.home / "installed"
-        packages = f"{self.NPM} {self.PIP}\n"
-        if record.exists() and record.read_text() == packages:
+        if record.exists() and record.read_text().strip() == self.PACKAGE:
             return
         print(f"installing {self.title} in {self.home}", file=sys.stderr)
-        commands: list[list[str | Path]] = []
-        if self.NPM:
-            options = ["--ignore-scripts", "--no-audit", "--no-fund"]
-            commands.append([tool("npm", "Node.js"), "install", *options, "--prefix", self.home, self.NPM])
-        if self.PIP:
-            commands.append([sys.executable, "-m", "venv", self.home / "venv"])
-            commands.append([self.python, "-m", "pip", "install", "--quiet", *self.PIP.split()])
-        for command in commands:
-            if subprocess.run(command, stdout=sys.stderr, check=False).returncode != 0:
-                raise Failure(f"could not install {self.title}: `{' '.join(map(str, command))}` failed")
-        record.write_text(packages)
-
-    def start(self, system: Running) -> None:
-        raise NotImplementedError
-
-
-class Restate(Peer):
-    title = "Restate 1.8.1"
-    NPM = "@restatedev/restate-server-linux-x64@1.8.1"
-    PIP = "restate-sdk==1.5.5 granian==2.8.7"
-
-    def start(self, system: Running) -> None:
-        shutil.copy(SUBJECTS / "on_restate.py", system.folder)
-        server = self.home / "node_modules/@restatedev/restate-server-linux-x64/bin/restate-server"
-        system.start(server, "--config-file", SUBJECTS / "restate.toml")
-        options = ["--interface", "asginl", "--http", "2", "--host", "127.0.0.1", "--port", "9080"]
-        system.start(self.python, "-m", "granian", *options, "on_restate:app")
-        deployment = {"uri": "http://127.0.0.1:9080"}
-        system.wait_for(lambda: system.post("/deployments", deployment, port=9070), "Restate registers the handlers")
-
-
-class Workerd(Peer):
-    title = "workerd 1.20261211.1"
-    NPM = "@cloudflare/workerd-linux-64@1.20261211.1"
+        options = ["--ignore-scripts", "--no-audit", "--no-fund", "--prefix", str(self.home)]
+        command = [tool("npm", "Node.js"), "install", *options, self.PACKAGE]
+        if subprocess.run(command, stdout=sys.stderr, check=False).returncode != 0:
+            raise Failure(f"could not install {self.title}: `{' '.join(command)}` failed")
+        record.write_text(self.PACKAGE)
 
     def start(self, system: Running) -> None:
         (system.folder / "state").mkdir()
@@ -251,51 +216,8 @@ class Workerd(Peer):
         system.start(server, "serve", SUBJECTS / "workerd.capnp")
 
 
-class Dbos(Peer):
-    title = "DBOS 3.4.0"
-    OPTIONS: tuple[str, ...] = ()
-    PIP = "dbos==3.4.0 sqlalchemy==2.1.10 psycopg==3.3.11 fastapi==0.170.1 uvicorn[standard]==0.58.0"
-
-    @staticmethod
-    def postgres() -> Path:
-        """Returns the folder of PostgreSQL's programs, which Debian keeps off the PATH."""
-        initdb = shutil.which("initdb")
-        if not initdb and shutil.which("pg_config"):
-            initdb = shutil.which("initdb", path=subprocess.check_output(["pg_config", "--bindir"], text=True).strip())
-        if not initdb:
-            raise Failure("initdb is neither on the PATH nor in `pg_config --bindir`: install the package postgresql")
-        return Path(initdb).resolve().parent
-
-    def prepare(self) -> None:
-        self.postgres()
-        super().prepare()
-
-    def start(self, system: Running) -> None:
-        programs = self.postgres()
-        user: dict[str, Any] = {}
-        # PostgreSQL does not run as root.
-        if os.geteuid() == 0:
-            user = {"user": NOBODY, "group": NOBODY, "extra_groups": []}
-            os.chown(system.folder, NOBODY, NOBODY)
-        # `--no-sync` only shortens initdb. The server syncs each commit.
-        system.finish(programs / "initdb", "--no-sync", "--auth=trust", "--username=bench", "-E", "UTF8", "state", **user)
-        # After SIGKILL its shared memory would stay.
-        system.start(programs / "postgres", "-D", "state", "-h", "127.0.0.1", "-k", "", stop=signal.SIGQUIT, **user)
-        options = ["--quiet", "--host=127.0.0.1", "--username=bench", "--dbname=postgres"]
-        system.wait_for(lambda: system.finish(programs / "pg_isready", *options), "PostgreSQL accepts connections")
-        system.start(self.python, SUBJECTS / "on_dbos.py", *self.OPTIONS)
-
-
-class PlainDbos(Dbos):
-    title = f"{Dbos.title}, plain transactions"
-    OPTIONS = ("--plain",)
-
-
-PEERS: dict[str, type[Peer]] = {"restate": Restate, "workerd": Workerd, "dbos": Dbos, "dbos-plain": PlainDbos}
-
-
 @contextlib.contextmanager
-def serving(subject: Ours | Peer, variant: str) -> Iterator[Running]:
+def serving(subject: Ours | Workerd, variant: str) -> Iterator[Running]:
     """Runs a system in a new folder, and yields it once it has handled a call."""
     with tempfile.TemporaryDirectory(prefix="chatroom-bench-") as folder:
         system = Running(Path(folder), "127.0.0.1", variant)
@@ -318,11 +240,10 @@ def isolate() -> None:
         return
     unshare = [tool("unshare", "the package util-linux"), "--net"]
     if os.geteuid() != 0:
-        # Not `--map-root-user`, under which PostgreSQL would not start.
         unshare += ["--map-current-user", "--keep-caps"]
     loopback = [tool("ip", "the package iproute2"), "link", "set", "lo", "up"]
     trial = subprocess.run([*unshare, *loopback], capture_output=True, text=True, check=False)
     if trial.returncode != 0:
-        raise Failure(f"the peers run only in a network namespace, which needs root or user namespaces: {trial.stderr}")
+        raise Failure(f"workerd runs only in a network namespace, which needs root or user namespaces: {trial.stderr}")
     script = ["sh", "-c", 'ip link set lo up && exec "$@"', "sh", sys.executable, *sys.argv]
     os.execve(unshare[0], [*unshare, *script], {**os.environ, "BENCH_ISOLATED": "1"})

@@ -68,7 +68,7 @@ pub(crate) fn fan_out(peers: usize, bytes: usize, count: usize, client: bool) ->
     std::thread::scope(|scope| {
         let own = &mut own;
         let burst = &burst;
-        deliver(&Cpu::own(), far, b'\n', count, deliveries, move || {
+        deliver(far, count, deliveries, move || {
             // If this fails, so does reading.
             scope.spawn(move || sending.write_all(burst));
             for _ in 0..rounds {
@@ -85,21 +85,19 @@ pub(crate) fn fan_out(peers: usize, bytes: usize, count: usize, client: bool) ->
     })
 }
 
-/// Measures `deliveries`: from the start of `send` until every receiver has kept `count` messages,
-/// each of which has one `mark`.
-pub(crate) fn deliver(
-    cpu: &Cpu,
+/// Measures `deliveries`: from the start of `send` until every receiver has kept `count` lines.
+fn deliver(
     receivers: Vec<TcpStream>,
-    mark: u8,
     count: usize,
     deliveries: usize,
     send: impl FnOnce() -> Res<()>,
 ) -> Res<FanOut> {
+    let cpu = Cpu::own();
     let used = cpu.used()?;
     let begin = Instant::now();
     // Freeing them is not measured.
     let _sinks = std::thread::scope(|scope| -> Res<Vec<Sink>> {
-        let receive = |socket| scope.spawn(move || Sink::receive(socket, mark, count));
+        let receive = |socket| scope.spawn(move || Sink::receive(socket, count));
         let readers: Vec<_> = receivers.into_iter().map(receive).collect();
         send()?;
         let ended = readers.into_iter().map(|reader| reader.join());

@@ -36,21 +36,12 @@ pub(crate) fn alive(master: &mut Master) -> Res<Vec<usize>> {
     Ok(ids(master.try_ask("alive")?.as_bytes())?)
 }
 
-/// Returns the number of messages in a server's log, or `None` if its `status` does not report it.
-pub(crate) fn count_texts(master: &mut Master) -> Res<Option<usize>> {
-    // Every server answers the second command.
-    master.write(b"status\nalive\n")?;
-    let mut texts = None;
-    loop {
-        let line = String::from_utf8(master.line()?)?;
-        if line.starts_with("alive ") {
-            return Ok(texts);
-        }
-        let field = line
-            .split(' ')
-            .find_map(|field| field.strip_prefix("texts="));
-        texts = field.map(str::parse).transpose()?;
-    }
+/// Returns the number of messages in a server's log.
+pub(crate) fn count_texts(master: &mut Master) -> Res<usize> {
+    let status = master.try_ask("status")?;
+    let mut fields = status.split(' ');
+    let texts = fields.find_map(|field| field.strip_prefix("texts="));
+    Ok(texts.ok_or("a status without texts")?.parse()?)
 }
 
 #[derive(Debug)]
@@ -103,7 +94,7 @@ impl MeasuredGrid {
         Ok(())
     }
 
-    /// Connects another client to a server.
+    /// Connects a client to a server.
     pub(crate) fn connect(&mut self, id: usize) -> Res<Master> {
         let child = self.children[id].as_mut().ok_or("no such server")?;
         let connected = retry(TIMEOUT, || {

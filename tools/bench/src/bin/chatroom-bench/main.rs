@@ -1,7 +1,6 @@
-//! Benchmarks real grids and replicated logs through the command line, and other servers
+//! Benchmarks real grids and replicated logs through the command line, and etcd
 //! and raw sockets for comparison. Linux only.
 
-mod broker;
 mod flood;
 mod floor;
 mod grid;
@@ -15,7 +14,6 @@ mod subject;
 mod table;
 mod text;
 
-use broker::Broker;
 use chatroom_kit::Folder;
 use clap::builder::RangedU64ValueParser;
 use clap::{Parser, ValueEnum};
@@ -43,9 +41,6 @@ struct Options {
     /// Runtimes to measure; none if empty
     #[arg(long, value_delimiter = ',', default_value = "std,smol")]
     runtimes: Vec<String>,
-    /// Another server: DIR has an executable `process ID N PORT`, which must `exec` the server
-    #[arg(long, value_name = "[NAME=]DIR")]
-    server: Vec<String>,
     /// What to measure, if not everything
     #[arg(long, value_delimiter = ',')]
     only: Vec<Section>,
@@ -85,7 +80,7 @@ struct Options {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Section {
-    /// Deliveries per second, and CPU time per delivery; also of NATS and Redis if they are installed
+    /// Deliveries per second, and CPU time per delivery
     Thr,
     /// Time from the start until all servers are connected
     Start,
@@ -95,7 +90,7 @@ enum Section {
     Log,
     /// Detection of SIGKILL and SIGSTOP
     Detect,
-    /// The replicated log, a bare sync, and etcd and NATS if they are installed
+    /// The replicated log, a bare sync, and etcd if it is installed
     Replicated,
     /// The store, etcd and their floor under puts and gets of 1 KiB, with many connections and with watchers
     Workloads,
@@ -139,19 +134,17 @@ fn main() -> ExitCode {
 fn all(options: &Options) -> Res<()> {
     let ours = options.runtimes.iter().filter(|name| !name.is_empty());
     let ours: Vec<Subject> = match options.binary.canonicalize() {
-        Ok(binary) => ours.map(|r| Subject::ours(binary.clone(), r)).collect(),
+        Ok(binary) => ours.map(|r| Subject::new(binary.clone(), r)).collect(),
         Err(_) => return Err("no binary: run ./build first, or name one with --binary".into()),
     };
-    let foreign = options.server.iter().map(|text| Subject::foreign(text));
-    let subjects: Vec<Subject> = foreign.chain(ours.iter().cloned()).collect();
+    let names: Vec<String> = ours.iter().map(|s| s.name.clone()).collect();
     let mut session = Session {
         options,
-        subjects,
+        subjects: ours,
         results: Results::new(),
     };
     session.measure();
     session.results.machine.load_after = results::load();
-    let names: Vec<String> = ours.into_iter().map(|s| s.name).collect();
     publish(options, &session.results, &names)
 }
 
@@ -254,21 +247,12 @@ impl Session<'_> {
         }
     }
 
-    /// Measures how fast raw sockets and brokers deliver `count` messages of one sender.
+    /// Measures how fast raw sockets deliver `count` messages of one sender.
     fn baselines(&mut self, name: &str, case: Case, count: usize) {
         for (subject, client) in [("floor", false), ("floor with client", true)] {
             self.attempt(name, |results| {
                 let fan_out = floor::fan_out(case.n - 1, case.bytes, count, client)?;
                 fan_out.add_to(results, subject, case);
-                Ok(())
-            });
-        }
-        let disk = self.options.disk.clone();
-        for broker in Broker::installed() {
-            self.attempt(&format!("{}, {name}", broker.name), |results| {
-                // Fewer messages, so that the burst takes about as long as that of a grid.
-                let fan_out = broker.fan_out(&Folder::new(&disk)?, case, count / 4)?;
-                fan_out.add_to(results, &broker.name, case);
                 Ok(())
             });
         }
@@ -308,7 +292,6 @@ impl Session<'_> {
         });
     }
 
-    /// Only for our servers: others have different detection times.
     fn detection(&mut self) {
         if !self.wants(Section::Detect) {
             return;
@@ -319,9 +302,6 @@ impl Session<'_> {
                 for loaded in [false, true] {
                     let name = format!("detection, n {n}, {signal}, loaded {loaded}");
                     self.each(&name, |results, subject| {
-                        if !subject.is_ours() {
-                            return Ok(());
-                        }
                         lifecycle::detection(results, subject, n, signal, loaded, count)
                     });
                 }
@@ -370,7 +350,7 @@ impl Session<'_> {
         });
     }
 
-    /// Other stores take seconds for each failover, so they get fewer rounds.
+    /// etcd takes over a second for each failover, so it gets fewer rounds.
     fn failover(&mut self) {
         if !self.wants(Section::Failover) {
             return;

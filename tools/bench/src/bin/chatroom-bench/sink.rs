@@ -38,8 +38,8 @@ impl Sink {
         }
     }
 
-    /// Keeps what arrives until there were `count` messages, each of which has one `mark`.
-    pub(crate) fn receive(mut socket: TcpStream, mark: u8, count: usize) -> Res<Self> {
+    /// Keeps what arrives until there were `count` lines.
+    pub(crate) fn receive(mut socket: TcpStream, count: usize) -> Res<Self> {
         socket.set_read_timeout(Some(crate::grid::TIMEOUT))?;
         let mut sink = Self::default();
         let mut buffer = vec![0; BATCH];
@@ -49,7 +49,7 @@ impl Sink {
             if length == 0 {
                 return Err(format!("a stream ended after {found} of {count} texts").into());
             }
-            found += memchr::memchr_iter(mark, &buffer[..length]).count();
+            found += memchr::memchr_iter(b'\n', &buffer[..length]).count();
             sink.keep(&buffer[..length]);
         }
         Ok(sink)

@@ -17,8 +17,8 @@ pub(crate) trait Client: Send {
 }
 
 /// Reads lines, and returns only whole ones, even after a timeout.
-pub(super) struct Lines {
-    pub(super) socket: TcpStream,
+struct Lines {
+    socket: TcpStream,
     time_limit: Duration,
     /// Received bytes. The lines from `next` to `end` have not been returned yet.
     buffer: Vec<u8>,
@@ -27,7 +27,7 @@ pub(super) struct Lines {
 }
 
 impl Lines {
-    pub(super) fn connect(port: u16) -> Res<Self> {
+    fn connect(port: u16) -> Res<Self> {
         let socket = TcpStream::connect(("127.0.0.1", port))?;
         socket.set_nodelay(true)?;
         Ok(Self {
@@ -40,7 +40,7 @@ impl Lines {
     }
 
     /// Returns the next line with its newline, or `None` if it does not arrive within `time_limit`.
-    pub(super) fn next(&mut self, time_limit: Duration) -> Res<Option<&[u8]>> {
+    fn next(&mut self, time_limit: Duration) -> Res<Option<&[u8]>> {
         while !self.has_more() {
             self.buffer.copy_within(self.next..self.end, 0);
             (self.next, self.end) = (0, self.end - self.next);
@@ -67,7 +67,7 @@ impl Lines {
         Ok(Some(&line[..length]))
     }
 
-    pub(super) fn has_more(&self) -> bool {
+    fn has_more(&self) -> bool {
         memchr::memchr(b'\n', &self.buffer[self.next..self.end]).is_some()
     }
 }

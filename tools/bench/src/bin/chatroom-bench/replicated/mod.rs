@@ -1,4 +1,4 @@
-//! The replicated log compared with other stores: three servers each, on one disk, with the same
+//! The replicated log compared with etcd: three servers each, on one disk, with the same
 //! records and the same number of them in flight.
 
 pub(crate) mod bare;
@@ -6,7 +6,6 @@ mod client;
 mod etcd;
 mod framed;
 mod grpc;
-mod nats;
 mod store;
 pub(crate) mod workloads;
 

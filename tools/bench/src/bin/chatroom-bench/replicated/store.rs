@@ -3,7 +3,6 @@
 use super::bare;
 use super::client::{Client, Ours};
 use super::etcd::Etcd;
-use super::nats::Nats;
 use crate::Res;
 use crate::grid::{TIMEOUT, pid};
 use crate::probe::{Cpu, version};
@@ -41,17 +40,12 @@ enum Kind {
     /// Only the necessary system calls: see [`mod@bare`].
     Bare,
     Etcd,
-    /// `sync` says when it syncs its writes; `None` is the default, once in some minutes.
-    Nats {
-        sync: Option<&'static str>,
-    },
 }
 
 impl Store {
-    /// Returns our store, and those of the others that are installed.
+    /// Returns our store, and etcd if it is installed.
     pub(crate) fn all(subjects: &[Subject]) -> Vec<Self> {
-        let ours = subjects.iter().filter(|subject| subject.is_ours());
-        let ours = ours.flat_map(|subject| {
+        let ours = subjects.iter().flat_map(|subject| {
             let agents = [(SERVERS, ", an agent"), (1, ", an agent with one voter")];
             let agents = agents.map(|(voters, how)| Self {
                 name: subject.name.clone(),
@@ -77,18 +71,7 @@ impl Store {
             how: "",
             kind: Kind::Etcd,
         });
-        let nats = version("nats-server").map(|version| {
-            // Before 2.10 it cannot be configured to sync each record.
-            let minor = version.split('.').nth(1).and_then(|n| n.parse().ok());
-            let always = (minor >= Some(10)).then_some((Some("always"), "synced"));
-            let all = always.into_iter().chain([(None, "not synced")]);
-            all.map(move |(sync, how)| Self {
-                name: format!("NATS {version}, {how}"),
-                how: "",
-                kind: Kind::Nats { sync },
-            })
-        });
-        ours.chain(etcd).chain(nats.into_iter().flatten()).collect()
+        ours.chain(etcd).collect()
     }
 
     /// Returns the floor of the workloads, which is no store.
@@ -111,7 +94,7 @@ impl Store {
     pub(crate) const fn voters(&self) -> usize {
         match self.kind {
             Kind::Agent { voters, .. } => voters,
-            Kind::Ours { .. } | Kind::Bare | Kind::Etcd | Kind::Nats { .. } => SERVERS,
+            Kind::Ours { .. } | Kind::Bare | Kind::Etcd => SERVERS,
         }
     }
 
@@ -122,17 +105,15 @@ impl Store {
             Kind::Ours { durability, .. } => durability == "disk",
             Kind::Agent { voters, .. } => voters == SERVERS,
             Kind::Etcd => true,
-            Kind::Bare | Kind::Nats { .. } => false,
+            Kind::Bare => false,
         }
     }
 
     pub(super) fn port(&self, id: usize) -> u16 {
-        let first = match self.kind {
-            Kind::Ours { .. } | Kind::Agent { .. } | Kind::Bare => return master_port(id),
-            Kind::Etcd => 12_379,
-            Kind::Nats { .. } => 14_222,
-        };
-        first + u16::try_from(id).expect("a small grid")
+        match self.kind {
+            Kind::Ours { .. } | Kind::Agent { .. } | Kind::Bare => master_port(id),
+            Kind::Etcd => 12_379 + u16::try_from(id).expect("a small grid"),
+        }
     }
 
     /// Returns the address at which server `id` accepts its peers.
@@ -146,16 +127,10 @@ impl Store {
             Kind::Ours { .. } | Kind::Agent { .. } => Box::new(Ours::connect(port)?),
             Kind::Bare => return Err("the floor serves only the workloads".into()),
             Kind::Etcd => Box::new(Etcd::connect(port)?),
-            Kind::Nats { .. } => Box::new(Nats::connect(port)?),
         })
     }
 
     fn command(&self, id: usize, files: &Path) -> Res<Command> {
-        let all = |scheme: &str| -> Vec<String> {
-            let link = |id| format!("{scheme}{}", self.link(id));
-            (0..SERVERS).map(link).collect()
-        };
-        let own = files.join(id.to_string());
         let mut command = match &self.kind {
             Kind::Ours {
                 subject,
@@ -191,7 +166,9 @@ impl Store {
                 command
             }
             Kind::Etcd => {
-                let links = all("http://");
+                let own = files.join(id.to_string());
+                let link = |id| format!("http://{}", self.link(id));
+                let links: Vec<_> = (0..SERVERS).map(link).collect();
                 let at = format!("http://127.0.0.1:{}", self.port(id));
                 let members = (0..).zip(&links).map(|(id, link)| format!("{id}={link}"));
                 let members = members.collect::<Vec<_>>().join(",");
@@ -212,22 +189,6 @@ impl Store {
                 ]);
                 command
             }
-            Kind::Nats { sync } => {
-                let sync = sync.map_or_else(String::new, |sync| format!(", sync_interval: {sync}"));
-                let text = format!(
-                    "server_name: \"{id}\"\nlisten: \"127.0.0.1:{}\"\njetstream {{ store_dir: \
-                     {own:?}{sync} }}\ncluster {{ name: bench, listen: \"{}\", routes: {:?} \
-                     }}\n",
-                    self.port(id),
-                    self.link(id),
-                    all("nats://")
-                );
-                let file = files.join(format!("{id}.conf"));
-                fs::write(&file, text)?;
-                let mut command = Command::new("nats-server");
-                command.arg("--config").arg(file);
-                command
-            }
         };
         command
             .stdin(Stdio::null())
@@ -236,8 +197,7 @@ impl Store {
         Ok(command)
     }
 
-    /// Returns whether this server leads and, except for etcd, reports all others as connected. For
-    /// NATS, first creates the stream if necessary.
+    /// Returns whether this server leads and, except for etcd, reports all others as connected.
     fn leads(&self, id: usize) -> Res<bool> {
         match self.kind {
             Kind::Ours { .. } => {
@@ -253,13 +213,6 @@ impl Store {
                 let request = "GET /metrics HTTP/1.0\r\n\r\n";
                 let response = send_request(self.port(id), request, 0)?;
                 Ok(response.contains("\netcd_server_is_leader 1\n"))
-            }
-            Kind::Nats { .. } => {
-                let mut nats = Nats::connect(self.port(id))?;
-                if nats.leader().is_err() {
-                    nats.create()?;
-                }
-                Ok(nats.leader()? == id.to_string())
             }
         }
     }
