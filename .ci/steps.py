@@ -57,6 +57,43 @@ BROWSER = "chromium chromium-driver"
 BESIDE = "CARGO_TARGET_DIR=$PWD/target/beside"
 # Each target runs for seconds, and would take longer than that to optimise fully.
 FUZZ = f"{BESIDE} CARGO_PROFILE_RELEASE_OPT_LEVEL=1 tools/fuzz/smoke.sh"
+# The oldest version that docs/operating/containers.md allows.
+KUBERNETES = "1.29"
+# Puts Kubernetes' control plane, kubectl, docker-compose and bwrap on the PATH.
+CONTAINER_TOOLS = f"""
+    tools=$PWD/target/kubernetes-{KUBERNETES}
+    [ -x "$tools/bin/kube-apiserver" ] || micromamba create --quiet --yes --prefix "$tools" --channel conda-forge \\
+        kubernetes-server={KUBERNETES} kubernetes-client={KUBERNETES} etcd docker-compose bubblewrap
+    PATH=$tools/bin:$PATH"""
+# Without the correct cases, so that the last lines of a failed run show the wrong one.
+WRONG_CASES = "grep -v ' correct$'"
+# Parts of the names of the Rust tests that call `within`.
+TIMED = [
+    # tests/conformance, tests/network
+    "servers_are_detected", "cut_is_detected", "kernel_is_detected", "whole_grid", "reconnect", "served_under",
+    "shutdown_under_load", "shutdown_over_a_slow", "a_grid_connects_with", "peers_that_ping",
+    "idle_masters_are_evicted", "killing_a_receiver", "unfinished_lines_use",
+    # tests/hostile, tests/operations, tests/released
+    "served_during_a_connection_flood", "the_accept_queue_holds",
+    "each_peer_has_separate", "silent_connections_do_not", "renewed_and_revoked", "replacing_one_server",
+    # the runtimes, cli/client, cli/host, cli/serve
+    "stop_interrupts", "does_not_wait_for_lingering", "does_not_wait_for_acknowledged",
+    "client_plays_its_part", "changes_are_detected", "a_thousand_agents_are_checked",
+]
+
+
+def lab_cases(runtime: str) -> str:
+    """Returns the command that grades our servers with the written cases of each lab."""
+    return ("set -x; for cases in tests tests/{failures,commit,paxos,paxos-failures,ovid,chain}; do "
+            f'python3 grading.py "$cases" --no-build --runtime {runtime} --jobs 6 --strict | {WRONG_CASES}; done')
+
+
+def install(tool: str, options: str = "") -> str:
+    """Returns the command that installs NAME[@VERSION], a subcommand of cargo, unless it is there."""
+    # A tool runs briefly, so a debug build is enough.
+    return (f"command -v {tool.partition('@')[0]} >/dev/null || "
+            f"{BESIDE} cargo install {tool} --quiet --locked --debug {options}")
+
 
 STEPS = [
     # Only what the tests need, so that it is ready when the first build is. Older versions of pip lack --group.
@@ -81,7 +118,7 @@ STEPS = [
     Step("servers", GATE, MAIN, "python3 tests/run.py --gate", needs="debug-build python", packages=TEST_TOOLS),
     Step("docs", GATE, MAIN, f"{TESTED}; python3 tests/manual/docs.py --compiling skip",
          needs="debug-build python", packages="curl jq"),
-    Step("lab-cases", GATE, MAIN, f"{TESTED}; .ci/lab-cases std", needs="debug-build"),
+    Step("lab-cases", GATE, MAIN, f"{TESTED}; {lab_cases('std')}", needs="debug-build"),
     Step("site", GATE, SIDE, f"{TESTED}; mkdocs build --strict", needs="debug-build python-tools"),
     Step("seeds", GATE, SWEEPS, f"{TESTED}; .ci/sweeps fresh", needs="debug-build"),
 
@@ -109,12 +146,23 @@ STEPS = [
     Step("deploy", RELEASE, MAIN,
          ".ci/units; promtool check rules docs/deploy/alerts.yml; promtool test rules docs/deploy/*.test.yml",
          packages="prometheus systemd"),
-    Step("manifests", RELEASE, MAIN, ".ci/with-container-tools python3 tests/deploy/manifests.py",
+    Step("manifests", RELEASE, MAIN, f"{CONTAINER_TOOLS}; python3 tests/deploy/manifests.py",
          packages="iproute2 openssl"),
     Step("go-live", RELEASE, MAIN, "tests/deploy/go_live.py; tests/deploy/one_host.py", needs="build",
          packages="systemd nginx prometheus prometheus-blackbox-exporter python3-venv iproute2 openssl curl"),
-    Step("lab-cases-smol", RELEASE, MAIN, ".ci/lab-cases smol", needs="build"),
-    Step("python2", RELEASE, MAIN, ".ci/python2", needs="build", packages="iproute2"),
+    Step("lab-cases-smol", RELEASE, MAIN, lab_cases("smol"), needs="build"),
+    Step("python2", RELEASE, MAIN, """
+         if PYENV_VERSION=2.7.18 python2 --version >/dev/null 2>&1; then
+             python2=(env PYENV_VERSION=2.7.18 python2)
+         elif command -v python2.7 >/dev/null; then
+             python2=(python2.7)
+         else
+             echo "SKIPPED the lab's tools: Python 2.7 is not installed"
+             exit
+         fi
+         "${python2[@]}" -m unittest discover -v -s tests/lab
+         "${python2[@]}" grading.py --jobs 4 --strict
+         """, needs="build", packages="iproute2"),
     Step("pythons", RELEASE, MAIN, f"{PROGRAM} .ci/pythons", needs="build python"),
     # An environment of its own, since schemathesis would also be a plugin of pytest.
     Step("openapi", RELEASE, MAIN,
@@ -133,12 +181,27 @@ STEPS = [
          "pytest --collect-only -qq; REQUIRE_RELEASES=1 CHATROOM_TEST_BINARY=$PWD/target/debug/chatroom "
          "pytest --ignore-glob='*/test_entity_*.py'",
          needs="build python suites-build last-release", packages=TEST_TOOLS),
-    Step("long", RELEASE, MAIN, ".ci/long", needs="build", packages="iproute2"),
+    # `calm` waits for a minute, in which nobody may be suspected by mistake between distant networks.
+    Step("long", RELEASE, MAIN, """
+         set -x
+         chatroom=target/release/chatroom
+         python3 tests/network/hosts.py calm &
+         calm=$!
+         TMPDIR=$PWD/target/state python3 tests/load/changes.py
+         TMPDIR=$PWD/target/state python3 tests/load/agent_histories.py
+         TMPDIR=$PWD/target/state python3 tests/load/large_store.py --mib 16
+         TMPDIR=$PWD/target/state python3 tests/entities/soak.py --seconds 20 --binary $chatroom
+         TMPDIR=$PWD/target/state python3 tests/entities/soak_webshop.py --orders 1000 --binary $chatroom
+         wait $calm
+         $chatroom sim check-determinism --seeds 0..50
+         $chatroom sim script tests/*.input tests/failures/*.input
+         $chatroom sim explore --servers 2 --messages 2 --crashes 1
+         """, needs="build", packages="iproute2"),
     Step("export", RELEASE, MAIN, f"{PROGRAM} python3 tests/entities/large_export.py 1000000",
          needs="build", packages="time"),
     Step("import", RELEASE, MAIN, f"{PROGRAM} python3 tests/entities/large_import.py 100000",
          needs="build", packages="time"),
-    Step("containers", RELEASE, MAIN, ".ci/with-container-tools python3 tests/deploy/containers.py",
+    Step("containers", RELEASE, MAIN, f"{CONTAINER_TOOLS}; python3 tests/deploy/containers.py",
          needs="images", packages="buildah iproute2 openssl"),
     Step("browser", RELEASE, MAIN, "CHATROOM_BROWSER=must tests/browser/run.sh",
          needs="suites-build", packages=f"{BROWSER} npm"),
@@ -152,7 +215,17 @@ STEPS = [
     Step("as-written", RELEASE, BUILDS,
          f"export {BESIDE}; cargo check -q --example shop; cargo check -q --example raft; "
          "cargo check -q -p chatroom-chat-sim; cargo check -q -p chatroom-raft"),
-    Step("least-rust", RELEASE, BUILDS, f"{BESIDE} .ci/least-rust"),
+    # The published crates, with the oldest Rust that Cargo.toml allows.
+    Step("least-rust", RELEASE, BUILDS, f"export {BESIDE}" + r"""
+         least=$(sed -n 's/^rust-version = "\(.*\)"$/\1/p' Cargo.toml)
+         if ! rustup toolchain install "$least" --profile minimal --no-self-update >/dev/null 2>&1; then
+             echo "SKIPPED the oldest Rust: rustup cannot install $least"
+             exit
+         fi
+         cargo "+$least" check --quiet --locked --workspace \
+             --exclude=chatroom-{bench,features,hot-paths,kit,soak,test-drivers}
+         cargo "+$least" --version
+         """),
     # The program as the server image has it.
     Step("server-only", RELEASE, BUILDS,
          f"{BESIDE} cargo clippy -p chatroom --no-default-features --locked -- -D warnings; "
@@ -164,9 +237,16 @@ STEPS = [
          f"export {BESIDE}; cd examples/tikv-raft; cargo fmt --check; "
          "cargo clippy --all-targets --locked -- -D warnings; cargo test --locked"),
     Step("packages", RELEASE, BUILDS, f"{BESIDE} .ci/packages"),
-    Step("deny", RELEASE, BUILDS, ".ci/tool cargo-deny; cargo deny --locked check bans licenses sources"),
-    Step("cargo-deb", RELEASE, BUILDS, ".ci/tool cargo-deb@3.8.0 --no-default-features"),
-    Step("fuzz-build", RELEASE, BUILDS, f".ci/tool cargo-fuzz; {FUZZ} 0"),
+    # conda-forge has this tool, and its build saves minutes.
+    Step("deny", RELEASE, BUILDS, f"""
+         if ! command -v cargo-deny >/dev/null && command -v micromamba >/dev/null; then
+             micromamba create --quiet --yes --prefix "$PWD/target/tools" --channel conda-forge cargo-deny
+         fi
+         {install("cargo-deny")}
+         cargo deny --locked check bans licenses sources
+         """),
+    Step("cargo-deb", RELEASE, BUILDS, install("cargo-deb@3.8.0", "--no-default-features")),
+    Step("fuzz-build", RELEASE, BUILDS, f"{install('cargo-fuzz')}; {FUZZ} 0"),
     Step("fuzz", RELEASE, BUILDS, f"{FUZZ} 5", needs="fuzz-build"),
     Step("instructions", RELEASE, BUILDS, f"{BESIDE} python3 tools/bench/instructions.py", packages="valgrind"),
     Step("platforms-build", RELEASE, BUILDS, f"{BESIDE} .ci/platforms build"),
@@ -192,5 +272,12 @@ STEPS = [
          "tests/lab/marking.py saved --graders 4; tests/lab/marking.py proxied --seeds 2 --graders 5",
          needs="build", packages="iproute2"),
     Step("differential", RELEASE, ALONE, "tests/lab/differential.py", needs="build", packages="iproute2"),
-    Step("strict", RELEASE, ALONE, ".ci/strict", needs="build suites-build last-release", packages=TEST_TOOLS),
+    # Asserts the bounds on time that other runs only measure, and the lab's own times for a start, a crash and a delivery.
+    Step("strict", RELEASE, ALONE, f"""
+         set -x
+         export CHATROOM_STRICT=1
+         cargo test --workspace --locked --quiet --tests -- --test-threads=1 {" ".join(TIMED)}
+         python3 -m tests discover python/tests -p test_dialogues.py -k plays_its_part
+         python3 grading.py --no-build --jobs 4 --strict | {WRONG_CASES}
+         """, needs="build suites-build last-release", packages=TEST_TOOLS),
 ]

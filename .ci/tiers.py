@@ -32,7 +32,7 @@ ENVIRONMENT = {
     "CARGO_PROFILE_DEV_LTO": "off",
     # Huge pages for the compiler's allocator, since page faults are slow in a virtual machine.
     "_RJEM_MALLOC_CONF": "thp:always",
-    # Where .ci/tool installs.
+    # Where the step `deny` installs its tool.
     "PATH": f"{os.environ['PATH']}:{ROOT}/target/tools/bin",
 }
 

@@ -1,6 +1,6 @@
 """Runs the images of .ci/images as the manifests for Compose and Kubernetes describe, and follows the manual. As root:
 
-    .ci/with-container-tools python3 tests/deploy/containers.py
+    .ci/release containers
 """
 
 import ipaddress

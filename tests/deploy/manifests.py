@@ -1,6 +1,6 @@
 """Submits every manifest in docs/deploy to Kubernetes' API server or to docker-compose. As root:
 
-    .ci/with-container-tools python3 tests/deploy/manifests.py
+    .ci/release manifests
 """
 
 import json

@@ -5,7 +5,7 @@
 
 The lab gives a server 3 s to start, 1 s to detect a crash, and a script's `sleep` to deliver a message. A busy
 machine can miss any of these. Here `sleep` lasts until every broadcast has arrived, and the other limits are
-generous. `.ci/strict` runs the same scripts with the lab's own times.
+generous. `.ci/release strict` runs the same scripts with the lab's own times.
 """
 
 from __future__ import annotations

@@ -4,6 +4,7 @@ import contextlib
 import io
 import os
 import re
+import subprocess
 import tempfile
 import unittest
 from unittest import mock
@@ -42,6 +43,11 @@ class Table(unittest.TestCase):
         scripts = {path.name for path in (ROOT / ".ci").iterdir() if path.is_file() and os.access(path, os.X_OK)}
         commands = " ".join(step.command for step in STEPS)
         self.assertEqual(scripts - set(re.findall(r"\.ci/([\w-]+)", commands)), {"run", "release", "sweep", "unpack"})
+
+    def test_bash_can_parse_every_command(self):
+        for step in STEPS:
+            parsed = subprocess.run(["bash", "-n", "-c", step.command], capture_output=True, text=True, check=False)
+            self.assertEqual((parsed.returncode, parsed.stderr), (0, ""), step.name)
 
     def test_each_deferred_test_has_its_step(self):
         self.assertLessEqual({each.except_in for each in skips.ALLOWED}, {None, *names(STEPS)})

@@ -12,14 +12,15 @@ const STALL: Duration = Duration::from_millis(200);
 /// The most runs of a test that stalls disturb.
 const ATTEMPTS: usize = 5;
 
-/// Returns whether speed is asserted, which needs an idle machine. `.ci/strict` sets the variable.
+/// Returns whether speed is asserted, which needs an idle machine. `.ci/release strict` sets the
+/// variable.
 #[must_use]
 pub fn strict() -> bool {
     env::var_os("CHATROOM_STRICT").is_some_and(|value| value == "1")
 }
 
 /// Prints how long something took, and asserts the bound in [`strict`] mode. A test that relies on
-/// this must be listed in `.ci/strict`.
+/// this must be listed in `.ci/steps.py`.
 #[track_caller]
 pub fn within(what: &str, took: Duration, bound: Duration) {
     eprintln!("{what}: {took:.1?}, bound {bound:?}");

@@ -23,7 +23,7 @@ PROGRAM = Path(os.environ.get("CHATROOM_TEST_BINARY") or ROOT / "target/release/
 TIMEOUT = 30
 # The option for servers of a test that is not about failure detection, so that a stall breaks no link.
 SLOW_SUSPICION = ("--suspicion", "4000")
-# Whether speed is asserted, which needs an idle machine. `.ci/strict` sets the variable.
+# Whether speed is asserted, which needs an idle machine. `.ci/release strict` sets the variable.
 STRICT = os.environ.get("CHATROOM_STRICT") == "1"
 # A thread that wakes this many seconds late shows that the machine has stalled.
 STALL = 0.2
@@ -53,7 +53,7 @@ def until(holds: Callable[[], object], what: str, patience: float = TIMEOUT) -> 
 
 
 def within(what: str, took: float, bound: float) -> None:
-    """Asserts a bound in seconds if `STRICT`. A test that relies on this must be listed in `.ci/strict`."""
+    """Asserts a bound in seconds if `STRICT`. A test that relies on this must be listed in `.ci/steps.py`."""
     if STRICT and took > bound:
         raise AssertionError(f"{what}: {took:.2f} s: expected at most {bound:g} s")
 
