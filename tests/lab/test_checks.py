@@ -39,9 +39,10 @@ class Checkers(unittest.TestCase):
 
 
     def test_the_properties_are_those_of_the_simulator(self):
-        for module, path in ((chain, "chain/checker.rs"), (chat, "chat/judge/property.rs"),
-                             (commit, "commit/checker.rs"), (paxos, "paxos/checker.rs")):
-            with open(os.path.join(ROOT, "sim", "classic", "src", path), "rb") as source:
+        for module, path in ((chain, "replication/src/chain/checker.rs"), (chat, "chat/src/chat/judge/property.rs"),
+                             (commit, "replication/src/commit/checker.rs"),
+                             (paxos, "replication/src/paxos/checker.rs")):
+            with open(os.path.join(ROOT, "protocols/checkers", path), "rb") as source:
                 theirs = source.read().decode("utf-8")
             names = [value for name, value in vars(module).items()
                      if name.isupper() and isinstance(value, str) and value.islower()]

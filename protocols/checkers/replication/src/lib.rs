@@ -1,10 +1,11 @@
-//! Simulation tests of the classic protocols for [`chatroom_sim`].
+//! Simulation tests of atomic commit, chain replication, Paxos and the store for
+//! [`chatroom_sim`].
 //!
 //! Each protocol has a *world*, which creates its servers; a generator of *plans*, which are
 //! schedules of faults and client requests; and a checker of its properties, named `Judge`.
 //!
-//! The chat's world is in [`chatroom_chat_world`]. The crate `chatroom-agents-checker` has the agents' world,
-//! and a list of terms.
+//! The chat's world is in [`chatroom_chat_world`]. The crate `chatroom-agents-checker` has the
+//! agents' world, and a list of terms.
 //!
 //! Any of these servers, or those of the chat, can also run on the production driver:
 //!

@@ -1,4 +1,4 @@
-//! All tests of the worlds, in one program, so that the protocols and the simulator are compiled
+//! All tests of this crate, in one program, so that the protocols and the simulator are compiled
 //! into it once.
 #![allow(
     clippy::wildcard_enum_match_arm,
