@@ -1,7 +1,6 @@
 #!/bin/sh
-# Measures everything in one session and prints the figures of docs/reference/performance.md, which takes a bit over an
-# hour. Further options go to chatroom-bench (--quick, --only thr,start, --runs 3). Needs an otherwise idle
-# machine.
+# Measures everything in one session and prints the figures of docs/reference/performance.md. Further options go to
+# chatroom-bench (--quick, --only thr,start, --runs 3). Needs an otherwise idle machine.
 set -eu
 cd "$(dirname "$0")/../.."
 work=target/report
