@@ -92,8 +92,8 @@ struct Connection {
     pipeline: Pipeline,
     /// Replies that the server has reported in events and the client has not read yet.
     announced: VecDeque<Announced>,
-    /// Whether the client has asked for error codes, which the node confirms without an event.
-    awaits_codes: bool,
+    /// How many requests for error codes the node has yet to confirm, which it does without an event.
+    awaited_codes: usize,
     has_left: bool,
 }
 
@@ -114,7 +114,8 @@ impl Connection {
     /// Compares a line with what the agents' code says. Returns the answer that it completes, if
     /// any.
     fn compare(&mut self, line: &[u8]) -> Result<Option<Announced>, String> {
-        if line == b"codes" && std::mem::take(&mut self.awaits_codes) {
+        if line == b"codes" && self.awaited_codes > 0 {
+            self.awaited_codes -= 1;
             return Ok(None);
         }
         match &mut self.announced.front_mut().ok_or("no agent sent it")?.answer {
@@ -378,7 +379,7 @@ impl<M: Machine<Event = NodeEvent<AgentsEvent>>> LineObserver<M> for Judge {
     ) -> Result<(), Violation> {
         let link = self.links.get(&client).copied().unwrap_or(u64::MAX);
         let connection = self.connections.entry(link).or_default();
-        connection.awaits_codes |= line == b"codes";
+        connection.awaited_codes += usize::from(line == b"codes");
         if let Some(servers) = &mut self.servers {
             servers.client_sent(&String::from_utf8_lossy(line));
         }

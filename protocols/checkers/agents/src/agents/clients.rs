@@ -246,6 +246,11 @@ impl Pipeline {
     }
 
     fn pop(&mut self, reply: &str) -> Option<Request> {
+        // The node confirms `codes` at once, even before the replies to earlier requests.
+        let is_confirmed = |request: &Request| reply == "codes" && request.line == "codes";
+        if let Some(index) = self.waiting.iter().position(is_confirmed) {
+            self.waiting.make_contiguous()[..=index].rotate_right(1);
+        }
         loop {
             let mut request = self.waiting.pop_front()?;
             // `agent NAME`, which selects an agent, gets a reply only if it fails.
