@@ -106,7 +106,7 @@ impl Oracle {
                 if unexplained.contains_key(call) {
                     return violated("true-reply", format!("{call} ran, but got `not-found`"));
                 }
-            } else if history.is_feed(entity) {
+            } else if history.is_feed(entity) && !(code == "full" && history.fills_a_disk) {
                 check_feed_call(history, unexplained, call, reply)?;
             } else if code == "full" && history.may_be_full {
                 let stores_nothing = matches!(&*call.target.handler, "read" | "delete" | PEEK);
@@ -116,7 +116,8 @@ impl Oracle {
                 self.counts.hit("refused a call at the quota");
                 // A full disk discards even a result that only returns, and the state can't show that.
                 let only_returns = |index: &usize| {
-                    matches!(history.deliveries[*index].effects(), [Effect::Return(_)])
+                    let effects = history.deliveries[*index].effects();
+                    history.is_feed(entity) || matches!(effects, [Effect::Return(_)])
                 };
                 if history.fills_a_disk && unexplained.get(call).is_some_and(only_returns) {
                     unexplained.remove(call);
