@@ -610,7 +610,7 @@ impl Clients {
     }
 
     /// Queues a line for a client, given with its newline; as a frame if it reads frames.
-    fn queue_line(&mut self, out: &mut Outputs, conn: Conn, line: &[u8]) {
+    pub(crate) fn queue_line(&mut self, out: &mut Outputs, conn: Conn, line: &[u8]) {
         if self.frames_replies || self.is_framed(conn) {
             let text = line.strip_suffix(b"\n").unwrap_or(line);
             self.queue_in_order(out, conn, format!("{}-", text.len()).as_bytes());

@@ -310,7 +310,7 @@ pub trait Protocol: Sized {
     /// last.
     fn status(&mut self, cx: &mut Context<'_, Self::Event>, client: Conn) {
         let line = format!("status {}{}\n", cx.status(), cx.readiness(self));
-        cx.clients.queue_in_order(cx.out, client, line.as_bytes());
+        cx.clients.queue_line(cx.out, client, line.as_bytes());
     }
 
     /// Returns why this server is not ready, as a clause for operators, or `None` if it is. Health
@@ -326,7 +326,7 @@ pub trait Protocol: Sized {
         lacks_majority(up, servers)
     }
 
-    /// Returns the protocol's own metrics.
+    /// Returns the protocol's own metrics, which a server offers beside those of the node.
     fn metrics(&self) -> ProtocolMetrics {
         ProtocolMetrics::default()
     }

@@ -271,3 +271,18 @@ fn lines_stay_lines() {
         "{sent}"
     );
 }
+
+#[test]
+fn a_client_that_sends_frames_gets_the_status_as_a_frame() {
+    let (now, mut server) = (Instant::ZERO, server(0));
+    server.handle_start(now);
+    while server.poll().is_some() {}
+    let client = server.handle_accepted(now, MASTERS, Incoming::default());
+    let client = client.expect("there is room");
+    server.handle_bytes(now, client, b"6-status").unwrap();
+    while server.poll().is_some() {}
+    let reply = String::from_utf8(gather(&server, client, usize::MAX).into()).unwrap();
+    let (length, status) = reply.split_once('-').unwrap();
+    assert!(status.starts_with("status id=0 "), "{reply}");
+    assert_eq!(length.parse(), Ok(status.len()));
+}
