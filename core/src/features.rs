@@ -17,8 +17,8 @@ type Command<'a, P> = <P as Protocol>::Command<'a>;
 /// neither server has restarted.
 ///
 /// Every [broadcast](Context::broadcast) then arrives exactly once, as long as the sender retains
-/// it ([`Limits::lag`]). The protocol must not use [`Context::send`], and needs
-/// [`Config::incarnation`].
+/// it ([`Limits::lag`]). The protocol must not use [`Context::send`], and sessions resume only
+/// between servers whose [`Config::incarnation`] is above 0.
 pub struct Resumes<P: Protocol> {
     /// Reports that the `count` broadcasts before `peer`'s next message were lost. This happens
     /// when the link breaks and the peer discards them before it reconnects.
@@ -44,7 +44,7 @@ pub struct FailStop<P: Protocol> {
 
 /// The value of [`Protocol::GREETS`]: the protocol is told about each new client.
 pub struct Greets<P: Protocol> {
-    /// Handles a new client, which has sent nothing yet.
+    /// Handles a new client, which has sent nothing yet, and so is not known to use [`Frames`].
     pub connected: fn(&mut P, &mut Cx<'_, P>, client: Conn),
 }
 
@@ -55,10 +55,12 @@ type HandleFrame<P> =
 /// The value of [`Protocol::FRAMES`]: a client may send frames instead of lines.
 ///
 /// A frame has the form `LENGTH-BYTES`, with the length in decimal. A client uses frames if its
-/// first byte is a digit and [`begins`](Self::begins) returns true. The node then frames the lines
-/// that it sends to the client, too.
+/// first byte is a digit and [`begins`](Self::begins) returns true. The node then frames its own
+/// replies, such as errors. [`Context::reply`] sends bytes as they are, so the protocol frames its
+/// replies itself if [`Context::is_framed`] says so.
 ///
-/// Most protocols change only the parser: `Frames { parse: Self::parse_frame, ..Frames::TEXT }`.
+/// Most protocols keep all handlers but the parser:
+/// `Frames { parse: Self::parse_frame, ..Frames::TEXT }`.
 pub struct Frames<P: Protocol> {
     /// Parses one frame, which may contain any bytes. Errors are as in [`Protocol::parse`].
     pub parse: ParseFrame<P>,

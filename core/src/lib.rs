@@ -44,7 +44,9 @@
 //! # Protocols
 //! A [`Node`] is the machine on which every protocol runs. It manages listeners, a full mesh of
 //! links, failure detection, clients and their replies, limits and shutdown, so that a [`Protocol`]
-//! only has to implement its own rules.
+//! only has to implement its own rules. Its driver listens for peers on [`LINKS`] and for clients on
+//! [`MASTERS`], and dials the [`RemoteId`] `i` at the listener for peers of server `i`. It sets
+//! [`Config::incarnation`] to a new number above 0 at each start.
 //!
 //! **To write and test a protocol, start with the crate `chatroom-simulation`.** It re-exports what
 //! you need from this crate, and its front page has a whole protocol with a test.
