@@ -31,6 +31,7 @@ impl QuorumRule {
     }
 }
 
+#[cfg(feature = "simulation")]
 impl super::Replica {
     pub(crate) fn inject_kept_backoff(&mut self) {
         if let Some(consensus) = self.consensus() {
