@@ -274,7 +274,8 @@ fn lines_stay_lines() {
 
 #[test]
 fn a_client_that_sends_frames_gets_the_status_as_a_frame() {
-    let (now, mut server) = (Instant::ZERO, server(0));
+    let now = Instant::ZERO;
+    let mut server = server(0);
     server.handle_start(now);
     while server.poll().is_some() {}
     let client = server.handle_accepted(now, MASTERS, Incoming::default());
