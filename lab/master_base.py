@@ -571,9 +571,9 @@ class Master(object):
                 # the answer to this request.
                 refused = connection.broadcasts
                 hint = "expected `%s ...` from server %d" % (kind.decode("ascii"), pid)
-                if refused and refused[0] and kind_of(line) == b"error":
-                    hint = "it refuses %s line %d" % ("a broadcast since" if refused[1:] else "the broadcast in",
-                                                      refused[0])
+                if refused and refused[0][0] and kind_of(line) == b"error":
+                    at, verb = refused[0]
+                    hint = "it refuses %s line %d" % ("a command since" if refused[1:] else "the %s in" % verb, at)
                 self.fail(b"Invalid Response: " + line, hint)
                 if not refused:
                     return None
@@ -582,9 +582,13 @@ class Master(object):
         return self.over_command(server, exchange)
 
     def broadcast(self, command):
+        self.post(command._replace(text=b"broadcast " + command.text))
+
+    def post(self, command):
+        """Sends a command that has no reply, unless the server refuses it."""
         def exchange(connection):
-            connection.send(b"broadcast " + command.text + b"\n", self.deadline)
-            connection.broadcasts.append(self.at)
+            connection.send(command.text + b"\n", self.deadline)
+            connection.broadcasts.append((self.at, texts.label(kind_of(command.text))))
 
         self.over_command(self.server(command.pid), exchange)
         if self.foreign:

@@ -8,7 +8,7 @@ from chatroom_lab.master_errors import LabError
 
 # Every lab has these; faults.py implements them.
 FAULTS = (b"pause", b"resume", b"cut", b"heal", b"stranger", b"flood", b"kill", b"hold", b"release")
-REQUESTS = ("start", "add_replica", "broadcast", "msg", "change", "update")     # they set servers to work
+REQUESTS = ("start", "add_replica", "broadcast", "post", "msg", "change", "update")     # they set servers to work
 FAULT_COMMANDS = """\
   ID pause            stop server ID (SIGSTOP): its connections stay open, but it sends nothing
   ID resume           resume it (SIGCONT)
@@ -30,7 +30,6 @@ FAULT_COMMANDS = """\
 COMMANDS = """\
   ID start N PORT     start server ID of a grid of N with master port PORT (10000-65535)
 """ + queries.HELP + """\
-  ID broadcast TEXT   send TEXT from server ID to every live server
   ID crash            kill server ID (SIGKILL)
 """ + FAULT_COMMANDS + """\
   sleep MS            wait MS milliseconds
@@ -71,10 +70,11 @@ def parse(line, least_port=10000):
     verb, text = re.match(br"(\S+)(?:\s(.*))?\Z", rest, re.S).groups()
     if verb in (b"get", b"alive", b"crash", b"pause", b"resume", b"flood") and text is None:
         return Command(verb.decode("ascii"), pid)
-    if queries.reply_to(rest):
-        return Command("query", pid, text=rest)
     if verb in (b"broadcast", b"stranger") and text:
         return Command(verb.decode("ascii"), pid, text=text)
+    reply = queries.reply_to(rest)
+    if reply is not None:
+        return Command("query" if reply else "post", pid, text=verb + b" " + text if text else verb)
     if verb in (b"kill", b"hold", b"release"):
         return parse_strike(pid, verb.decode("ascii"), (text or b"").split(), wrong)
     fields = re.split(br"\s+", text.strip(BLANKS)) if text and verb in (b"start", b"cut", b"heal") else []

@@ -124,7 +124,7 @@ class Connection(object):
     def __init__(self, host, port, until):
         self.lines = Replies()
         self.ended = None
-        self.broadcasts = []    # the script's lines of those sent since the last reply: each may still be refused
+        self.broadcasts = []    # the line number and verb of each command since the last reply: it may still be refused
         self.probed = False     # the next `alive` answers the master's own question, not the script's
         self.on_send = self.on_line = lambda data: None
         self.observer = lambda mark, data: None

@@ -1,4 +1,4 @@
-"""Reads the table of the chat's commands that have a reply. Python 2.7 and 3."""
+"""Reads the table of the chat's commands and their replies. Python 2.7 and 3."""
 import collections
 import os
 import sys
@@ -14,9 +14,10 @@ def read_table():   # type: () -> list[Query]
     for number, line in lines:
         if line and not line.startswith(b"#"):
             fields = [field.strip() for field in line.split(b"|", 2)]
-            if len(fields) != 3 or not all(fields):
+            if len(fields) != 3 or not fields[0] or not fields[2]:
                 sys.exit("%s:%d: expected COMMAND | REPLY | HELP" % (TABLE, number))
-            found.append(Query(*fields))
+            form, reply, help_text = fields
+            found.append(Query(form, b"" if reply == b"-" else reply, help_text))
     return found
 
 
@@ -26,7 +27,7 @@ HELP = str("".join("  ID %-16s %s\n" % (each.form.decode("ascii"), each.help.dec
 
 
 def reply_to(request):      # type: (bytes) -> bytes | None
-    """Returns the first word of the reply to a request, or None if the request is no query."""
+    """Returns the first word of the reply to a request, b"" if it has no reply, or None if no row matches."""
     words = request.split()
     for query in QUERIES:
         form = query.form.split()

@@ -61,6 +61,15 @@ class Habits(Bench):
         self.assertEqual((status, out), (1, b"messages \n"))
         self.assertIn(b"it refuses the broadcast in line 2", err)
 
+    def test_a_row_without_a_reply_adds_a_command(self):
+        for reply in ("", "-"):
+            self.write("table.txt", "get | messages | print\ntell ID TEXT | %s | send\n" % reply)
+            self.write("hurried.py", HURRIED.replace("sys.exit(", "from chatroom_lab import queries\n"
+                                                     "queries.TABLE = %r\nqueries.QUERIES = queries.read_table()\n"
+                                                     "sys.exit(" % self.path("table.txt")))
+            played = self.play(START + b"0 tell 0  psst\n0 get\n", options=["--server-output", "--no-probes"])
+            self.assertEqual(played, (0, b"messages \n", b"got tell 0  psst\ngot get\n"))
+
     def test_a_late_answer_to_a_probe_is_not_taken_for_a_reply(self):
         self.write("hurried.py", HURRIED.replace("sys.exit(", "from chatroom_lab import faults\n"
                                                  "faults.resume = lambda run, _: "

@@ -156,7 +156,10 @@ fn every_command_in_the_masters_help_is_known() {
     let listed = source.lines().filter(|line| line.starts_with("  ID "));
     let listed = listed.filter_map(|line| Some(line.get(2..22)?.trim_end()));
     let quoted = source.split('`').filter(|part| part.starts_with("ID "));
-    let forms: Vec<_> = listed.chain(quoted).collect();
+    let rows = include_str!("../src/chat/script/queries.txt").lines();
+    let rows = rows.filter(|row| !row.starts_with('#'));
+    let rows = rows.filter_map(|row| Some(format!("ID {}", row.split_once('|')?.0.trim())));
+    let forms: Vec<_> = listed.chain(quoted).map(String::from).chain(rows).collect();
     assert!(forms.len() >= 17, "{forms:?}");
     let all = script::diagnose(b"0 unknown", 0).1[0].expected;
     for form in forms {

@@ -456,11 +456,11 @@ impl Master<'_> {
         Client { host, number }
     }
 
-    fn request(&mut self, id: u64, request: Request<'_>) -> Result<(), Mistake> {
+    fn request(&mut self, id: u64, request: Request) -> Result<(), Mistake> {
         match request {
             Request::Start { size, port } => self.start(id, size, port),
-            Request::Query(line, reply) => self.ask(id, line, reply.as_bytes()),
-            Request::Broadcast(texts) => texts.iter().try_for_each(|text| self.broadcast(id, text)),
+            Request::Query(line, reply) => self.ask(id, &line, reply.as_bytes()),
+            Request::Post(lines) => lines.iter().try_for_each(|line| self.post(id, line)),
         }
     }
 
@@ -495,11 +495,12 @@ impl Master<'_> {
         }
     }
 
-    fn broadcast(&mut self, id: u64, text: &[u8]) -> Result<(), Mistake> {
+    /// Sends a line that has no reply, unless the server refuses it.
+    fn post(&mut self, id: u64, line: &[u8]) -> Result<(), Mistake> {
         self.begin_counting(false);
         let id = self.find_awake(id)?;
         self.unanswered.insert(id, self.line);
-        self.say_counted(id, &[b"broadcast ", text].concat());
+        self.say_counted(id, line);
         Ok(())
     }
 

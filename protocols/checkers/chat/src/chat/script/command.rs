@@ -2,25 +2,44 @@
 
 use super::{ErrorKind, Mistake};
 use chatroom_machine::Duration;
+use std::sync::LazyLock;
 
-/// The commands that have a reply. The file is a link to the table that master.py reads.
-const QUERIES: &str = include_str!("queries.txt");
+/// The commands that are passed on to a server. The file is a link to the table that master.py reads.
+const TABLE: &str = include_str!("queries.txt");
+
+static ALL_COMMANDS: LazyLock<String> = LazyLock::new(|| {
+    let verbs: Vec<_> = rows(TABLE).map(|row| row.verb).collect();
+    format!(
+        "`sleep MS`, `exit`, or an id and one of start, {}, crash, pause, resume, cut, heal, kill, \
+         hold, release, stranger, flood",
+        verbs.join(", ")
+    )
+});
+
+/// A row of [`TABLE`].
+struct Row {
+    verb: &'static str,
+    has_arguments: bool,
+    /// The first word of the reply, if there is a reply.
+    reply: Option<&'static str>,
+}
 
 pub(super) enum Command<'a> {
     Exit,
     Sleep(Duration),
-    Request(u64, Request<'a>),
+    Request(u64, Request),
     Fault(u64, Fault<'a>),
 }
 
-pub(super) enum Request<'a> {
+pub(super) enum Request {
     Start {
         size: u64,
         port: u64,
     },
     /// A line, and the first word of its reply.
-    Query(&'a [u8], &'static str),
-    Broadcast(Vec<Vec<u8>>),
+    Query(Vec<u8>, &'static str),
+    /// Lines that have no reply, such as broadcasts.
+    Post(Vec<Vec<u8>>),
 }
 
 #[derive(Clone, Copy)]
@@ -43,8 +62,8 @@ pub(super) enum Fault<'a> {
 fn usage(verb: &[u8]) -> &'static str {
     match verb {
         b"start" => "`ID start N PORT`, with N from 1",
-        b"get" | b"alive" | b"crash" | b"pause" | b"resume" | b"flood" => "nothing after the verb",
-        b"broadcast" | b"stranger" => "a text after the verb",
+        b"crash" | b"pause" | b"resume" | b"flood" => "nothing after the verb",
+        b"stranger" => "a text after the verb",
         b"burst" => {
             "`ID burst COUNT BYTES WORD` in a script that begins with `# check: chat`, for 1 to \
              50 texts of at most 60000 bytes"
@@ -54,10 +73,11 @@ fn usage(verb: &[u8]) -> &'static str {
         b"kill" => "`ID kill`, `ID kill after N`, `ID kill writing` or `ID kill writing N`",
         b"hold" => "`ID hold ID` or `ID hold ID after N`",
         b"release" => "`ID release ID`",
-        _ => {
-            "`sleep MS`, `exit`, or an id and one of start, get, alive, broadcast, crash, pause, \
-             resume, cut, heal, kill, hold, release, stranger, flood"
-        }
+        _ => match rows(TABLE).find(|row| row.verb.as_bytes() == verb) {
+            Some(row) if row.has_arguments => "a text after the verb",
+            Some(_) => "nothing after the verb",
+            None => &ALL_COMMANDS,
+        },
     }
 }
 
@@ -98,8 +118,13 @@ pub(super) fn parse(line: &[u8], is_checked: bool) -> Result<Command<'_>, Mistak
     let fields: Vec<_> = fields.filter(|field| !field.is_empty()).collect();
     let both = fields.len() == 1;
     let request = |request| Ok(Command::Request(id, request));
-    if let Some(reply) = reply_to(verb, !fields.is_empty()) {
-        return request(Request::Query(rest, reply));
+    let matches = |row: &Row| row.verb.as_bytes() == verb && row.has_arguments != text.is_empty();
+    if let Some(row) = rows(TABLE).find(matches) {
+        let line = [verb, text].join(&b' ').trim_ascii_end().to_vec();
+        return request(match row.reply {
+            Some(reply) => Request::Query(line, reply),
+            None => Request::Post(vec![line]),
+        });
     }
     let fault = match (verb, &fields[..]) {
         (b"start", &[size, port]) => {
@@ -114,10 +139,9 @@ pub(super) fn parse(line: &[u8], is_checked: bool) -> Result<Command<'_>, Mistak
             let port = known.ok_or_else(|| Mistake::new("Invalid port: ", port, expected))?;
             return request(Request::Start { size, port });
         }
-        (b"broadcast", [_, ..]) => return request(Request::Broadcast(vec![text.to_vec()])),
         (b"burst", &[count, size, word]) if is_checked => {
-            let texts = burst(number(count)?, number(size)?, word).ok_or_else(invalid)?;
-            return request(Request::Broadcast(texts));
+            let lines = burst(number(count)?, number(size)?, word).ok_or_else(invalid)?;
+            return request(Request::Post(lines));
         }
         (b"crash", []) => Fault::Crash,
         (b"kill", []) => Fault::Kill,
@@ -150,18 +174,21 @@ pub(super) fn parse(line: &[u8], is_checked: bool) -> Result<Command<'_>, Mistak
     Ok(Command::Fault(id, fault))
 }
 
-/// Returns the first word of the reply to a command, if it is a query.
-fn reply_to(verb: &[u8], has_arguments: bool) -> Option<&'static str> {
-    let mut rows = QUERIES.lines().filter(|row| !row.starts_with('#'));
-    rows.find_map(|row| {
-        let mut columns = row.split('|').map(str::trim);
-        let (word, arguments) = split_word(columns.next()?.as_bytes());
-        let matches = word == verb && arguments.is_empty() != has_arguments;
-        columns.next().filter(|_| matches)
+fn rows(table: &'static str) -> impl Iterator<Item = Row> {
+    let lines = table.lines().map(str::trim);
+    let lines = lines.filter(|line| !line.starts_with('#'));
+    lines.filter_map(|line| {
+        let mut columns = line.split('|').map(str::trim);
+        let mut form = columns.next()?.split_ascii_whitespace();
+        Some(Row {
+            verb: form.next()?,
+            has_arguments: form.next().is_some(),
+            reply: columns.next().filter(|reply| !["", "-"].contains(reply)),
+        })
     })
 }
 
-/// Returns the texts of a `burst`: its word, numbered and padded as in `lab/checks/chat.py`.
+/// Returns the broadcasts of a `burst`: its word, numbered and padded as in `lab/checks/chat.py`.
 fn burst(count: u64, size: u64, word: &[u8]) -> Option<Vec<Vec<u8>>> {
     let size = usize::try_from(size).ok().filter(|size| *size <= 60_000)?;
     let is_word = word
@@ -172,8 +199,9 @@ fn burst(count: u64, size: u64, word: &[u8]) -> Option<Vec<Vec<u8>>> {
     while padding.len() > size.saturating_sub(word.len() + ".01".len()) {
         padding.pop();
     }
-    let text = |number| [word, format!(".{number:02}{padding}").as_bytes()].concat();
-    (is_word && (1..=50).contains(&count)).then(|| (1..=count).map(text).collect())
+    let word = String::from_utf8_lossy(word);
+    let line = |number| format!("broadcast {word}.{number:02}{padding}").into_bytes();
+    (is_word && (1..=50).contains(&count)).then(|| (1..=count).map(line).collect())
 }
 
 /// Splits a line into its first word and the rest, without the white space between them.
@@ -203,4 +231,21 @@ fn parse_millis(text: &[u8]) -> Option<Duration> {
     Some(Duration::from_micros(
         whole * 1000 + micros.parse::<u64>().ok()?,
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::rows;
+
+    #[test]
+    fn an_empty_column_or_a_hyphen_means_no_reply() {
+        let table = "# a | b | c\n\ncount | count | a\ntell ID TEXT | - | b\nclear | | c\n";
+        let found = rows(table).map(|row| (row.verb, row.has_arguments, row.reply));
+        let expected = [
+            ("count", false, Some("count")),
+            ("tell", true, None),
+            ("clear", false, None),
+        ];
+        assert_eq!(found.collect::<Vec<_>>(), expected);
+    }
 }
