@@ -147,6 +147,22 @@ class Diagram(unittest.TestCase):
             self.assertGreater(self.shown(), story)
             self.check_page()
 
+    def test_marked_rows_keep_their_texts_however_close_they_are(self):
+        self.browser.call("POST", "/window/rect", {"width": 1280, "height": 800})
+        self.addCleanup(self.browser.call, "POST", "/window/rect", {"width": 1440, "height": 900})
+        for name in ("chat", "store", "paxos", "raft"):
+            data = recording(name + ".html")
+            self.show(name + ".html", is_whole=False)
+            for view in ("report", "whole"):
+                self.screenshot("laptop-%s-%s" % (name, view))
+                drawn = self.browser.call("POST", "/execute/async", {"script": TEXTS, "args": []})
+                for mark in data["violation"]["events"]:
+                    text = data["words"][data["text"][mark]]
+                    self.assertTrue(any(text.startswith(each.rstrip("…")) for each, _ in drawn if len(each) > 2), text)
+                heights = sorted(y for each, y in drawn if each.partition(".")[0] in data["lanes"])
+                self.assertGreater(min(below - above for above, below in zip(heights, heights[1:])), 13, (name, view))
+                self.browser.press("w", "0")
+
     def test_a_run_without_logs_gives_their_room_to_the_texts(self):
         data = recording("raft.html")
         self.assertEqual(data["log"], [])

@@ -13,8 +13,8 @@ const READABLE_STEP = 58, BEFORE_TEXT = 156, CHARACTER = 6.5;
 // The column of a hidden lane.
 const HIDDEN = -1e6;
 let width = 0, height = 0, columns = [], wordsAt = 0, ink = {};
-// The events whose text is on the canvas, to find the one under the pointer.
-let placed = [];
+// The events whose text is on the canvas, each with the height of that text.
+let placed = new Map();
 // Those of them whose text did not fit.
 const truncated = new Set();
 
@@ -352,21 +352,22 @@ const drawDots = (begin, end) => {
 // The priority of an event. Of those whose texts would overlap, only the highest one shows its text.
 const weight = (i) => (i === state.pick ? 9 : isCulprit[i] ? 8 : matching[i] ? 7 : dims(i) ? 0 : [5, 6, 2, 1, 3, 4, 0, 0][groupOf[i]]);
 const chooseWords = (begin, end) => {
-  const slots = new Map();
-  for (let row = begin; row < end; row++) {
-    const i = shown[row], slot = Math.floor(yOf(i) / LINE);
-    const known = slots.get(slot);
+  const gap = LINE - 3, rows = shown.subarray(begin, end), slots = new Map();
+  // Marked rows keep their texts, which move apart if need be, unless there are more than the canvas can hold.
+  const marked = [...rows.filter((i) => weight(i) > 7)];
+  const kept = (marked.length + 1) * gap <= height ? marked : marked.filter((i) => i === state.pick);
+  const heights = kept.map(yOf), last = kept.length - 1;
+  for (let k = 1; k <= last; k++) heights[k] = Math.max(heights[k], heights[k - 1] + gap);
+  for (let k = last; k >= 0; k--) heights[k] = Math.min(heights[k], k < last ? heights[k + 1] - gap : Math.max(yOf(kept[k]), height - pad()));
+  const chosen = kept.map((i, k) => [i, heights[k]]);
+  for (const i of rows) {
+    const slot = Math.floor(yOf(i) / LINE), known = slots.get(slot);
     if (known === undefined || weight(i) > weight(known)) slots.set(slot, i);
   }
-  const chosen = [...slots.values()];
-  if (state.scale >= LINE && !state.byTime) return chosen;
-  let bottom = -1e9;
-  return chosen.filter((i) => {
-    const y = yOf(i);
-    const fits = y - bottom >= LINE - 3 || weight(i) > 7;
-    if (fits) bottom = y;
-    return fits;
-  });
+  for (const i of slots.values()) {
+    if (chosen.every(([other, y]) => other !== i && Math.abs(y - yOf(i)) >= gap)) chosen.push([i, yOf(i)]);
+  }
+  return new Map(chosen.sort(([, one], [, two]) => one - two));
 };
 
 const fitText = (text, room) => {
@@ -377,8 +378,7 @@ const fitText = (text, room) => {
 };
 
 const drawRows = () => {
-  for (const i of placed) {
-    const y = yOf(i);
+  for (const [i, y] of placed) {
     const fill = i === state.pick ? ink["pick-soft"] : isCulprit[i] ? ink.alarm : i === state.hover ? ink.hover
       : state.searching && matching[i] && !state.only ? ink.match : null;
     if (!fill) continue;
@@ -394,8 +394,8 @@ const drawWords = () => {
   const whoWide = Math.max(...data.lanes.map((lane) => paint.measureText(`${name(lane)}.0`).width)) + (narrow ? 6 : 10), rest = whoWide + (narrow ? 63 : 76);
   let before = "";
   truncated.clear();
-  for (const i of placed) {
-    const y = yOf(i) + 4, moment = narrow ? seconds(at[i]).slice(0, -2) : seconds(at[i]);
+  for (const [i, middle] of placed) {
+    const y = middle + 4, moment = narrow ? seconds(at[i]).slice(0, -2) : seconds(at[i]);
     paint.globalAlpha = dims(i) ? .4 : 1;
     paint.font = "11px " + FONT;
     if (moment !== before) {

@@ -230,8 +230,8 @@ const showFilters = () => {
 
 const eventNear = (x, y) => {
   if (x >= wordsAt - 8) {
-    const near = placed.filter((i) => Math.abs(yOf(i) - y) <= LINE / 2 + 1);
-    if (near.length) return near.sort((one, two) => Math.abs(yOf(one) - y) - Math.abs(yOf(two) - y))[0];
+    const away = (i) => Math.abs(placed.get(i) - y), near = [...placed.keys()].filter((i) => away(i) <= LINE / 2 + 1);
+    if (near.length) return near.sort((one, two) => away(one) - away(two))[0];
   }
   let best = -1, least = 1e9;
   for (let row = Math.max(0, rowAt(y - 14) - 1); row < shown.length; row++) {
