@@ -13,6 +13,8 @@ const MAX_ROWS: usize = 60;
 const ECHO: Duration = Duration::from_millis(20);
 /// The most characters in the text of a row. Marked rows and messages get a multiple.
 pub(super) const MAX_TEXT: usize = 130;
+/// The most characters that are shown of a word, such as the filler of a long message.
+const MAX_WORD: usize = 40;
 /// A word from the violation's text identifies rows only if at most this many contain it.
 const MAX_MENTIONS: usize = 12;
 /// The same for a name with several parts, such as `r3.12`, which is seldom there by chance.
@@ -306,9 +308,17 @@ fn count<'a>(rows: impl Iterator<Item = &'a Row>) -> Vec<String> {
     counts.into_iter().map(describe).collect()
 }
 
+/// Shortens each long word first, so that it does not crowd out what follows it.
 pub(super) fn shorten(text: &str, width: usize) -> String {
+    let mut length = 0;
+    let words = text.chars().filter_map(|each| {
+        let is_in_word = each.is_alphanumeric() || each == '…';
+        length = if is_in_word { length + 1 } else { 0 };
+        (length <= MAX_WORD + 1).then_some(if length > MAX_WORD { '…' } else { each })
+    });
+    let text: String = words.collect();
     match text.char_indices().nth(width) {
         Some((end, _)) => format!("{}…", &text[..end]),
-        None => text.to_owned(),
+        None => text,
     }
 }

@@ -48,6 +48,18 @@ fn a_stale_read_is_explained_without_noise() {
 }
 
 #[test]
+fn a_long_text_is_shown_briefly() {
+    let subject = Setup::new(&["--broken=gap"]).servers.subject().unwrap();
+    let long = "k".repeat(6000);
+    let say = format!("at 1000000 say 0/0 \"broadcast {long}\\nbroadcast b\\n\"");
+    let plan = plan(&format!("read 4096\nat 500000 open 0/0 1\n{say}"));
+    let failure = Failure::of_plan(&*subject, &plan, NO_SHRINKING, "");
+    let report = failure.unwrap().unwrap().to_string();
+    assert!(report.contains("k… (6010 bytes)"), "{report}");
+    assert!(!report.contains(&long[..41]), "{report}");
+}
+
+#[test]
 fn disk_faults_count_if_the_protocol_stores_records() {
     let mut plan = plan("at 0 slow-disk 0 100\nat 1000000 lose-disk 1\n");
     // The disk is slow before its server starts.
