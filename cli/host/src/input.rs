@@ -36,8 +36,8 @@ pub fn read_all(input: impl Read, most: usize) -> io::Result<Vec<u8>> {
     }
 }
 
-/// Converts UTF-16, which some Windows programs write, to UTF-8, and removes a byte order mark. Any
-/// other input is returned unchanged.
+/// Converts UTF-16 and UTF-32, which some Windows programs write, to UTF-8, and removes a byte order
+/// mark. Any other input is returned unchanged.
 #[must_use]
 pub fn utf8(mut bytes: Vec<u8>) -> Vec<u8> {
     // Without a byte order mark, UTF-16 shows in the zero byte of its first ASCII character.
@@ -46,6 +46,8 @@ pub fn utf8(mut bytes: Vec<u8>) -> Vec<u8> {
             bytes.drain(..3);
             return bytes;
         }
+        [0xff, 0xfe, 0, 0, ..] => return from_utf32(&bytes[4..], u32::from_le_bytes),
+        [0, 0, 0xfe, 0xff, ..] => return from_utf32(&bytes[4..], u32::from_be_bytes),
         [0xff, 0xfe, ..] => (2, u16::from_le_bytes),
         [0xfe, 0xff, ..] => (2, u16::from_be_bytes),
         [1..=255, 0, ..] => (0, u16::from_le_bytes),
@@ -55,6 +57,14 @@ pub fn utf8(mut bytes: Vec<u8>) -> Vec<u8> {
     let units = bytes[mark..].chunks_exact(2);
     let units: Vec<u16> = units.map(|pair| unit([pair[0], pair[1]])).collect();
     String::from_utf16_lossy(&units).into_bytes()
+}
+
+fn from_utf32(bytes: &[u8], unit: fn([u8; 4]) -> u32) -> Vec<u8> {
+    let decode = |four: &[u8]| char::from_u32(unit(four.try_into().ok()?));
+    let characters = bytes
+        .chunks(4)
+        .map(|four| decode(four).unwrap_or('\u{fffd}'));
+    characters.collect::<String>().into_bytes()
 }
 
 /// Converts the contents of a file to text.
@@ -130,13 +140,15 @@ mod tests {
         let error = text(b"one\ncaf\xe9\n".to_vec()).unwrap_err().to_string();
         assert_eq!(error, "line 2 is not text in UTF-8");
         assert_eq!(text("\u{feff}one".into()).unwrap(), "one");
-        for utf_16 in [
+        for wide in [
             &b"\xff\xfeo\0\xe9\0"[..],
             b"\xfe\xff\0o\0\xe9",
             b"o\0\xe9\0",
             b"\0o\0\xe9",
+            b"\xff\xfe\0\0o\0\0\0\xe9\0\0\0",
+            b"\0\0\xfe\xff\0\0\0o\0\0\0\xe9",
         ] {
-            assert_eq!(text(utf_16.to_vec()).unwrap(), "oé");
+            assert_eq!(text(wide.to_vec()).unwrap(), "oé");
         }
     }
 }

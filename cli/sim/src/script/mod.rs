@@ -61,9 +61,14 @@ pub(super) struct Script {
     format: Option<OutputFormat>,
 }
 
-/// Reads a script or its output.
+/// Reads a script or its output. As for the master, lines end with CR in a text without LF.
 fn read(path: &Path) -> io::Result<Vec<u8>> {
-    input::read(path, MAX_TEXT).map(input::utf8)
+    let mut text = input::utf8(input::read(path, MAX_TEXT)?);
+    if !text.contains(&b'\n') {
+        let ends = text.iter_mut().filter(|byte| **byte == b'\r');
+        ends.for_each(|byte| *byte = b'\n');
+    }
+    Ok(text)
 }
 
 fn unreadable(path: &Path, error: &io::Error, hint: &str) -> Failure {
@@ -102,12 +107,17 @@ fn read_expected(script: &Path) -> Result<Expected, Failure> {
     })
 }
 
-/// Prints the errors in a script, each with its line.
-fn print_errors(path: &Path, script: &[u8], printed: &Printed, errors: &[ScriptError]) {
+/// Returns the errors in a script, each with its line, and then the violation that ended the run.
+fn complaints(path: &Path, script: &[u8], printed: &Printed, errors: &[ScriptError]) -> Vec<u8> {
+    let mut text = Vec::new();
     for (message, error) in printed.errors.split(|byte| *byte == b'\n').zip(errors) {
         let place = verdict::explain(path, script, error);
-        print_error(&[message, b"\n  ", place.as_bytes(), b"\n"].concat());
+        text.extend([message, b"\n  ", place.as_bytes(), b"\n"].concat());
     }
+    if let Some(violation) = &printed.violation {
+        text.extend(format!("{}: {}\n", violation.property, violation.text).bytes());
+    }
+    text
 }
 
 impl Script {
@@ -131,12 +141,8 @@ impl Script {
         let text = read_script(path)?;
         let drawn = script::record(&text, self.seeds.start);
         let printed = &drawn.printed;
-        print_errors(
-            path,
-            &text,
-            printed,
-            &script::diagnose(&text, self.seeds.start).1,
-        );
+        let (_, errors) = script::diagnose(&text, self.seeds.start);
+        print_error(&complaints(path, &text, printed, &errors));
         if let Some(output) = &self.output {
             if let [least, .., most] = drawn.sizes[..] {
                 return Err(Failure::denied(
@@ -191,7 +197,7 @@ impl Script {
                 let (printed, errors) = script::diagnose(&text, seed);
                 let Some(expected) = &expected else {
                     print(&printed.output)?;
-                    print_errors(path, &text, &printed, &errors);
+                    print_error(&complaints(path, &text, &printed, &errors));
                     if !printed.errors.is_empty() || printed.violation.is_some() {
                         status = ExitCode::FAILURE;
                     }

@@ -1,4 +1,5 @@
 use super::*;
+use chatroom_sim::observer::Violation;
 
 fn scripts_in(folder: &str) -> Vec<PathBuf> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -40,6 +41,26 @@ fn the_cases_of_other_labs_are_refused() {
             );
         }
     }
+}
+
+#[test]
+fn a_script_may_end_its_lines_as_for_the_master() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    for end in ["\r", "\r\n"] {
+        fs::write(&file, ["0 start 1 10000", "0 alive"].join(end)).unwrap();
+        let printed = script::run(&read_script(file.path()).unwrap(), 0);
+        assert_eq!(printed.output, b"alive 0\n", "{end:?}");
+    }
+}
+
+#[test]
+fn a_violation_is_printed_without_an_expected_output() {
+    let printed = Printed {
+        violation: Violation::unless(false, "panic", [], || "boom".into()).err(),
+        ..Printed::default()
+    };
+    let said = complaints("a.input".as_ref(), b"", &printed, &[]);
+    assert_eq!(said, b"panic: boom\n");
 }
 
 #[test]

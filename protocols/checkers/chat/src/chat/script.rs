@@ -228,20 +228,21 @@ pub fn run(script: &[u8], seed: u64) -> Printed {
 /// Runs a script as [`run()`] does, and also returns the cause of each line of the errors.
 #[must_use]
 pub fn diagnose(script: &[u8], seed: u64) -> (Printed, Vec<ScriptError>) {
-    let (run, errors) = execute(script, seed, None);
+    let (run, errors) = execute(script, seed, None, server);
     (run.printed, errors)
 }
 
 /// Runs a script as [`run()`] does, and also returns all events and the actions as a plan.
 #[must_use]
 pub fn record(script: &[u8], seed: u64) -> RecordedScript {
-    execute(script, seed, Some(Recorder::default())).0
+    execute(script, seed, Some(Recorder::default()), server).0
 }
 
 fn execute(
     script: &[u8],
     seed: u64,
     recorder: Option<Recorder>,
+    server: fn(Config) -> ChatServer,
 ) -> (RecordedScript, Vec<ScriptError>) {
     let limit = Instant::ZERO + RUN_LIMIT;
     let mut plan = Plan::new(seed, MAX_HOSTS, limit);
@@ -373,6 +374,10 @@ impl Master<'_> {
     }
 
     fn report(&mut self, mistake: Mistake) {
+        // A violation stops the engine, so whatever fails afterwards is only its consequence.
+        if self.engine.violation().is_some() {
+            return;
+        }
         self.printed.errors.extend(mistake.message);
         self.printed.errors.push(b'\n');
         self.errors.push(ScriptError {
@@ -562,4 +567,15 @@ fn invalid_pid(id: impl ToString, expected: &'static str) -> Mistake {
 fn host_id(id: u64) -> Result<u16, Mistake> {
     let host = u16::try_from(id).ok().filter(|id| *id < MAX_HOSTS);
     host.ok_or_else(|| invalid_pid(id, "an id below 64 in the simulator"))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_panic_is_not_reported_as_an_error_of_the_script() {
+        let script = b"0 start 1 10000\n0 get\nsleep 10\n";
+        let (run, errors) = super::execute(script, 0, None, |_| panic!("my mistake"));
+        assert!(run.printed.violation.unwrap().text.contains("my mistake"));
+        assert_eq!(errors, []);
+    }
 }
