@@ -71,6 +71,7 @@ class Commit(Master):
         Master.__init__(self, options, signals)
         self.coordinator = None
         self.awaits_ack = False
+        self.changed_at = 0     # the line of the last add or delete
         self.urls = 0           # number of `resp` lines received
         self.vote = options.vote
         self.lists_peers = not self.foreign     # `alive` is a command of ours
@@ -162,11 +163,11 @@ class Commit(Master):
                 self.handle_line(server, server.command.lines.complete.popleft())
         return bool(arrived or buffered)
 
-    def wait_for(self, condition):
+    def wait_for(self, condition, awaited="", at=0):
         """Handles what servers send until `condition()` is true. Raises TimedOut at the end of the
         run."""
         if not self.wait_until(condition, self.deadline):
-            raise TimedOut()
+            raise TimedOut(awaited, at)
 
     def wait_until(self, condition, until):
         while not condition():
@@ -181,7 +182,7 @@ class Commit(Master):
         while self.receive(now()):
             if now() >= self.deadline:      # a server may never stop sending
                 raise TimedOut()
-        self.wait_for(lambda: not self.awaits_ack)
+        self.wait_for(lambda: not self.awaits_ack, "`ack commit` or `ack abort`", self.changed_at)
 
     def settle(self, seconds):
         """Gives servers that others wrote time before the next command. Ours say when they are
@@ -223,7 +224,7 @@ class Commit(Master):
             return server is not None and not server.ended()
         if not self.servers and not running():
             raise LabError(b"Master or testcase error!", "no server is running, so there is no coordinator")
-        self.wait_for(running)
+        self.wait_for(running, "`coordinator ID` to name a running server")
         return self.servers[self.coordinator]
 
     def start(self, command):
@@ -254,7 +255,7 @@ class Commit(Master):
         server = self.target(command.pid)
         self.note_request()     # again, since the waits above may have been long
         self.send(server, command.text)
-        self.awaits_ack = True
+        self.awaits_ack, self.changed_at = True, self.at
         self.settle(SETTLE)
 
     def get(self, command):
@@ -265,7 +266,7 @@ class Commit(Master):
         def exchange(connection):
             connection.send(command.text + b"\n", self.deadline)
             # The courses' masters take the answer from any server.
-            self.wait_for(lambda: self.urls != before or connection.ended)
+            self.wait_for(lambda: self.urls != before or connection.ended, "`resp` from server %d" % server.pid)
             if self.urls == before:
                 raise connection.ended
         self.over_command(server, exchange)

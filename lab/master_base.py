@@ -5,6 +5,7 @@ server or a reader does. Text stays bytes throughout: nothing here decodes what 
 terminal.py has what only a person at a terminal needs.
 """
 import binascii
+import errno
 import functools
 import os
 import re
@@ -95,6 +96,11 @@ class Master(object):
             self.journal.record(journal.ERROR, line)
         self.print_stderr(*lines)
 
+    def report_timeout(self, how, error):   # type: (str, TimedOut) -> None
+        self.at = error.at or self.at
+        awaited = error.awaited and ", waiting for " + error.awaited
+        self.fail("Timeout!", "%s %g s%s%s" % (how, self.options.timeout, awaited, self.partial_replies(self.servers)))
+
     def partial_replies(self, pids):
         """Returns the end of a hint that shows the incomplete replies of these servers."""
         return "".join(server.replies.partial_hint(names([pid]))
@@ -123,9 +129,8 @@ class Master(object):
                 self.journal.record(journal.STARTED)
                 self.execute_all(lines)
                 forced = False
-            except TimedOut:
-                self.fail("Timeout!", "the run took more than %g s%s"
-                          % (self.options.timeout, self.partial_replies(self.servers)))
+            except TimedOut as error:
+                self.report_timeout("the run took more than", error)
             pause(self.journal.linger)
             self.signals.ignore()
             if self.relays and self.options.ports == address_book.PROBE:
@@ -206,6 +211,8 @@ class Master(object):
             environment.setdefault("CHATROOM_LOG", "info")
         if self.name != Master.name:
             environment.update(CHATROOM_PROTOCOL=self.name, CHATROOM_FRAMING="lines")
+        elif environment.get("CHATROOM_PROTOCOL") in ("chain", "commit", "ovid", "paxos", "paxos-lab"):
+            del environment["CHATROOM_PROTOCOL"]    # --lab or the script's header has overruled it
         return environment
 
     def views(self, servers, until):
@@ -269,10 +276,10 @@ class Master(object):
             self.fail(error.message, self.advice(line, error), error.status)
         except KeyboardInterrupt:
             self.print_stderr("interrupted")
-        except TimedOut:
+        except TimedOut as error:
             if not self.interactive:
                 raise
-            self.fail("Timeout!", "no answer within %g s%s" % (self.options.timeout, self.partial_replies(self.servers)))
+            self.report_timeout("no answer within", error)
         return True
 
     def advice(self, line, error):
@@ -513,6 +520,8 @@ class Master(object):
                 return ForeignServer(command, self.host, process, network, mark)
             return Server(command, self.host, process, network)
         except OSError as error:
+            if error.errno in (errno.ENOEXEC, errno.ENOENT, errno.EACCES, errno.ELOOP):     # no fault of the machine
+                self.start_failed(command.pid)
             raise LabError(b"Master or testcase error!", "%s: %s" % (program, why_not_run(program, error)))
         finally:
             if output:
@@ -557,7 +566,7 @@ class Master(object):
                     line = connection.line(until)
                 except TimedOut:
                     if now() >= self.deadline:
-                        raise
+                        raise TimedOut("`%s` from server %d" % (kind.decode("ascii"), pid))
                     self.aborted = True
                     raise LabError(b"Timeout!", "server %d has not answered `%s` within %g s%s"
                                    % (pid, request.split()[0].decode("ascii"), REPLY_LIMIT, self.partial_replies([pid])))

@@ -27,7 +27,12 @@ def still_runs(server, seconds):
 
 
 class TimedOut(Exception):
-    """A wait reached its deadline."""
+    """A wait reached its deadline. `at` is the line that asked for what was awaited, if not the current one."""
+
+    def __init__(self, awaited="", at=0):   # type: (str, int) -> None
+        Exception.__init__(self, awaited)
+        self.awaited = awaited
+        self.at = at
 
 
 class Disconnected(Exception):

@@ -2,6 +2,7 @@
 import errno
 import functools
 import os
+import re
 import signal
 import socket
 import subprocess
@@ -213,6 +214,11 @@ def views(servers, until, listed):
     return answers
 
 
+# How compiled programs begin. A universal Mach-O file differs from a Java class only in its small count.
+EXECUTABLES = ((br"[\xce\xcf]\xfa\xed\xfe|\xca\xfe\xba\xbe\0\0\0[\x01-\x09]", "macOS"), (b"MZ", "Windows"),
+               (b"\x7fELF", "another processor or C library"))
+
+
 def why_not_run(program, error):
     """Returns why a program could not be started. The system's reason misleads if that is its first
     line."""
@@ -225,6 +231,9 @@ def why_not_run(program, error):
         return error.strerror
     if first.startswith(b"#!") and first.endswith(b"\r\n"):
         return "its lines end as on Windows (CR LF): save it with the line ends of Linux"
+    for magic, system in EXECUTABLES:
+        if error.errno in (errno.ENOEXEC, errno.ENOENT) and re.match(magic, first):
+            return "it was compiled for another system (%s): compile it on this one" % system
     if error.errno == errno.ENOENT:
         return "the interpreter in its first line is missing: " + texts.label(first.strip())
     if error.errno == errno.ENOEXEC:

@@ -55,7 +55,7 @@ class Paxos(Master):
         Master.__init__(self, options, signals)
         self.sent = {}          # message: line
         self.open = set()       # messages that `get` gives some time to be decided
-        self.awaited = {}       # message: the server that it is sent to again, or -1
+        self.awaited = {}       # message: the server that it is sent to again or -1, and the line that waits
         self.acknowledged = set()
         self.started = set()    # servers that have run
         self.last_verb = None
@@ -149,8 +149,9 @@ class Paxos(Master):
         try:
             while not self.wait(lambda: not self.awaited, now() + ACK_LIMIT):
                 if now() >= self.deadline:
-                    raise TimedOut()
-                for message, pid in sorted(self.awaited.items()):
+                    at, first = min((at, message) for message, (_, at) in self.awaited.items())
+                    raise TimedOut("`ack %s` from any server" % first.decode("ascii"), at)
+                for message, (pid, _) in sorted(self.awaited.items()):
                     self.resend(pid, message)
         finally:
             self.awaited.clear()    # a person who interrupts this wants the next command to run
@@ -224,10 +225,10 @@ class Paxos(Master):
 
     def wait_for_ack(self, command):
         if command.text not in self.sent:
-            raise LabError(b"Master or testcase error!", "no `msg %s WORD` came before, so nobody can acknowledge it"
+            raise LabError(b"Master or testcase error!", "no `msg %s WORD` was sent, so nobody can acknowledge it"
                            % command.text.decode("ascii"))
         if command.text not in self.acknowledged:
-            self.awaited[command.text] = command.pid
+            self.awaited[command.text] = command.pid, self.at
 
     def chat_log(self, command):
         # Some messages may never be decided, since their server crashed.
@@ -247,7 +248,7 @@ class Paxos(Master):
         self.wait(lambda: pid in self.logs or server.ended(), self.deadline)
         if pid not in self.logs:
             self.server(pid)    # raises an error if it has ended
-            raise TimedOut()
+            raise TimedOut("`chatLog` from server %d" % pid)
         return self.logs[pid]
 
     def killed(self, server):

@@ -2,7 +2,8 @@
 //! signals.
 
 use crate::server::{
-    RUNTIMES, Server, Signal, chatroom, folder, host, run, serve, skipped, text, until, wrapped,
+    BINARY, RUNTIMES, Server, Signal, chatroom, folder, host, program, run, serve, skipped, text,
+    until, wrapped,
 };
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -153,9 +154,9 @@ fn every_variable_in_the_sources_is_known() {
     ];
     names.retain(|name| !wrong.contains(&&name["CHATROOM_".len()..]));
     // With an invalid id, the server exits right after it has checked the variables.
-    let is_known = |protocol: &str, names: &[&str]| {
+    let accepts = |mut command: Command, protocol: &str, names: &[&str]| {
         let values = names.iter().map(|name| match *name {
-            "CHATROOM_PROTOCOL" => (name, "commit"),
+            "CHATROOM_PROTOCOL" => (name, protocol),
             "CHATROOM_COMMIT" => (name, "3pc"),
             "CHATROOM_VOTE" => (name, "length"),
             "CHATROOM_FRAMING" => (name, "lines"),
@@ -172,14 +173,17 @@ fn every_variable_in_the_sources_is_known() {
             "CHATROOM_READY" => (name, "all"),
             _ => (name, "1"),
         });
-        let mut command = chatroom("serve 3 3 10000 --protocol");
-        let output = command.arg(protocol).envs(values).output().unwrap();
+        let output = command.envs(values).output().unwrap();
         let said = text(&output.stderr);
         let expected = match protocol {
             "agents" => "error: there are no agents to run",
             _ => "error: id 3 in a grid of 3",
         };
         assert!(said.starts_with(expected), "{said}");
+    };
+    let is_known = |protocol: &str, names: &[&str]| {
+        let command = chatroom(&format!("serve 3 3 10000 --protocol {protocol}"));
+        accepts(command, protocol, names);
     };
     // Some belong only to other protocols; the chat accepts all the rest.
     let own = ["COMMIT", "PIPELINE", "VOTE", "FRAMING", "STATE"];
@@ -198,6 +202,13 @@ fn every_variable_in_the_sources_is_known() {
     is_known("commit", &commits);
     is_known("paxos", &replicated);
     is_known("agents", &agents);
+    // One lab's variables do not stop another.
+    names.retain(|name| !agents.contains(name));
+    for lab in ["chat", "commit", "paxos", "chain"] {
+        let mut process = program("./process", "3 3 10000");
+        process.env("LAB_BINARY", BINARY);
+        accepts(process, lab, &names);
+    }
 }
 
 #[test]

@@ -70,6 +70,28 @@ class Habits(Bench):
             played = self.play(START + b"0 tell 0  psst\n0 get\n", options=["--server-output", "--no-probes"])
             self.assertEqual(played, (0, b"messages \n", b"got tell 0  psst\ngot get\n"))
 
+    def test_a_timeout_names_what_was_awaited_and_the_line_that_asked(self):
+        for script, line, awaited in ((b"0 msg 8 a\n-1 waitForAck 8\n0 get chatLog\n", 3, b"`ack 8` from any server"),
+                                      (b"0 msg 8 a\n-1 waitForAck 8\n", 3, b"`ack 8` from any server"),
+                                      (b"0 add b B\n0 get a\n", 2, b"`ack commit` or `ack abort`"),
+                                      (b"0 add a A\n0 get b\n", 3, b"`resp` from server 0")):
+            err = self.play(START + script, options=["--timeout", "3"])[2]
+            self.assertIn(b"line %d: the run took more than 3 s, waiting for %s\n" % (line, awaited), err)
+
+    def test_a_program_of_another_system_is_named_once(self):
+        for head, system in ((b"\xcf\xfa\xed\xfe", b"macOS"), (b"\xca\xfe\xba\xbe\0\0\0\2", b"macOS"),
+                             (b"MZ", b"Windows"), (b"\x7fELF", b"another processor")):
+            self.write("theirs/process", head + b"\0" * 99, 0o755)
+            err = self.master(START + b"0 msg 7 a\n", ["--servers", self.path("theirs"), "--fail-fast"])[2]
+            self.assertIn(b"compiled for another system (" + system, err)
+            self.assertEqual(err.count(b"  line "), 1, err)
+
+    def test_the_chosen_lab_overrules_the_variable(self):
+        self.write("theirs/process", '#!/bin/sh\necho "runs ${CHATROOM_PROTOCOL:-chat}" >&2; exit 1\n', 0o755)
+        for lab in ("chat", "commit"):
+            err = self.master(START, ["--servers", self.path("theirs"), "--lab", lab], CHATROOM_PROTOCOL="paxos")[2]
+            self.assertIn(b"runs " + lab.encode("ascii"), err)
+
     def test_a_late_answer_to_a_probe_is_not_taken_for_a_reply(self):
         self.write("hurried.py", HURRIED.replace("sys.exit(", "from chatroom_lab import faults\n"
                                                  "faults.resume = lambda run, _: "

@@ -87,7 +87,7 @@ class Acknowledgements(Bench):
     def test_a_message_that_was_never_sent_is_an_error_at_once(self):
         status, _, err = self.master(b"0 start 1 10000\n-1 waitForAck 7\n0 get chatLog\n")
         self.assertEqual(status, 1)
-        self.assertIn(b"  line 2: no `msg 7 WORD` came before, so nobody can acknowledge it\n", err)
+        self.assertIn(b"  line 2: no `msg 7 WORD` was sent, so nobody can acknowledge it\n", err)
 
     def test_the_log_can_be_printed_as_in_the_course(self):
         script = b"0 start 1 10000\n0 msg 7 a\n0 msg 8 b\n0 get chatLog\n"
