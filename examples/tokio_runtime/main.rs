@@ -1,46 +1,13 @@
-//! A runtime of your own: a chat server whose sockets and timers are tokio's.
+//! A runtime of your own: the program `chatroom`, with servers whose sockets and timers are tokio's.
 //!
-//!     cargo run --example tokio_runtime
+//!     cargo run --example tokio_runtime -- serve 0 1 10000 --log info
 
 mod runtime;
 
-use chatroom_chat::{ChatServer, Config};
-use chatroom_driver::{Addresses, NoObserver, Stop};
-use std::error::Error;
-use std::io::{BufRead, BufReader, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::thread;
-use std::time::Duration;
+use runtime::Tokio;
+use std::process::ExitCode;
 
-fn main() -> Result<(), Box<dyn Error>> {
-    let machine = ChatServer::new(Config::new(0, 1))?;
-    let any = SocketAddr::from(([127, 0, 0, 1], 0));
-    let for_clients = TcpListener::bind(any)?.local_addr()?;
-    let addresses = Addresses {
-        listeners: vec![any, for_clients],
-        remotes: [any.into()].into_iter().collect(),
-        state: None,
-    };
-
-    thread::scope(|scope| {
-        let (stopper, stop) = Stop::new()?;
-        let guard = stopper.stop_on_drop();
-        let server = scope.spawn(move || runtime::run(machine, addresses, NoObserver, &stop));
-
-        // The server may not be listening yet.
-        while !server.is_finished() {
-            if let Ok(mut client) = TcpStream::connect(for_clients) {
-                client.write_all(b"broadcast hello\nget\n")?;
-                let reply = BufReader::new(client).lines().next();
-                println!("{}", reply.ok_or("the server has left")??);
-                break;
-            }
-            thread::sleep(Duration::from_millis(10));
-        }
-
-        drop(guard);
-        let outcome = server.join().map_err(|_| "the server panicked")??;
-        println!("ended: {outcome:?}");
-        Ok(())
-    })
+fn main() -> ExitCode {
+    chatroom_host::set_runtime::<Tokio>("tokio");
+    chatroom::main()
 }

@@ -2,7 +2,7 @@
 
 use chatroom_core::{Conn, ListenerId, Machine};
 use chatroom_driver::{
-    Addresses, Change, Driver, Error, Observer, Outcome, Progress, ReadMode, Stop,
+    Addresses, Change, Driver, Error, Observer, Outcome, Progress, ReadMode, Runtime, Stop,
 };
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -15,25 +15,28 @@ use std::task::{Context, Poll};
 use tokio::io::unix::AsyncFd;
 use tokio::task::{coop, spawn_blocking, yield_now};
 
-/// Runs `machine` until it halts, by itself or because of `stop`.
-pub(crate) fn run<M: Machine, O: Observer<M>>(
-    machine: M,
-    addresses: Addresses,
-    observer: O,
-    stop: &Stop,
-) -> Result<Outcome, Error> {
-    // `new`, `start` and `finish` may block, so they are called outside the task.
-    let mut driver = Driver::new(machine, addresses, observer, ReadMode::Ready)?;
-    driver.start_patiently(stop)?;
-    let tokio = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .map_err(Error::system("start tokio"))?;
-    tokio.block_on(serve(&mut driver, stop))?;
-    // This waits for a commit that is still in progress.
-    drop(tokio);
-    let outcome = driver.finish();
-    driver.check_refusal().map(|()| outcome)
+pub(crate) struct Tokio;
+
+impl Runtime for Tokio {
+    fn run<M: Machine, O: Observer<M>>(
+        machine: M,
+        addresses: Addresses,
+        observer: O,
+        stop: &Stop,
+    ) -> Result<Outcome, Error> {
+        // `new`, `start` and `finish` may block, so they are called outside the task.
+        let mut driver = Driver::new(machine, addresses, observer, ReadMode::Ready)?;
+        driver.start_patiently(stop)?;
+        let tokio = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .map_err(Error::system("start tokio"))?;
+        tokio.block_on(serve(&mut driver, stop))?;
+        // This waits for a commit that is still in progress.
+        drop(tokio);
+        let outcome = driver.finish();
+        driver.check_refusal().map(|()| outcome)
+    }
 }
 
 async fn serve<M: Machine, O: Observer<M>>(

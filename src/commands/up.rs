@@ -10,7 +10,8 @@ use chatroom_agents::injected_bugs::Flaw;
 use chatroom_host::failure::Failure;
 use chatroom_host::input;
 use chatroom_host::output;
-use chatroom_host::process::{self, LIMITS, Runtime};
+use chatroom_host::parts::NamedRuntime;
+use chatroom_host::process::{self, LIMITS};
 use chatroom_serve::{Choice, ClientAddresses, Order};
 use chatroom_tls::{Credentials, Files, Holder, NodeNames, Role};
 use chatroom_up::{
@@ -74,8 +75,8 @@ pub(crate) struct Up {
     #[arg(long, value_enum, default_value = "fifo")]
     order: Order,
     /// The runtime of the servers.
-    #[arg(long, value_enum, default_value = "std")]
-    runtime: Runtime,
+    #[arg(long, value_enum, default_value_t)]
+    runtime: NamedRuntime,
     /// Start third-party servers, such as a student's: runs ./build in this directory, then
     /// ./process ID N PORT for each server. --protocol says which lab they implement: chat, paxos
     /// or commit.
@@ -208,7 +209,7 @@ impl Up {
             port: self.port,
             source: Source::Started(Started {
                 binary,
-                runtime: self.runtime.name(),
+                runtime: self.runtime.name,
                 state,
                 injected_bug: self.broken,
             }),

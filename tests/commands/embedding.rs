@@ -3,34 +3,19 @@
 #[path = "../../examples/tokio_runtime/runtime.rs"]
 mod runtime;
 
-use crate::server::{BINARY, TIMEOUT, host, program, text};
+use crate::server::{
+    BINARY, GridFile, Server, Signal, TIMEOUT, chatroom, files, folder, host, on, program, run,
+    run_with, text,
+};
 use chatroom_chat::{ChatServer, Config};
-use chatroom_driver::testing::Runtime;
-use chatroom_driver::{Addresses, Error, NoObserver, Observer, Outcome, Stop};
-use chatroom_machine::Machine;
+use chatroom_driver::{Addresses, Error, NoObserver, Outcome, Stop};
+use runtime::Tokio;
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::mpsc::channel;
 use std::thread;
 
 const PAGE: &str = include_str!("../../docs/services/embedding.md");
-
-struct Tokio;
-
-impl Runtime for Tokio {
-    fn run<M, O>(
-        machine: M,
-        addresses: Addresses,
-        observer: O,
-        stop: &Stop,
-    ) -> Result<Outcome, Error>
-    where
-        M: Machine + Send,
-        O: Observer<M> + Send,
-    {
-        runtime::run(machine, addresses, observer, stop)
-    }
-}
 
 chatroom_driver::suite!(Tokio);
 chatroom_driver::storage_suite!(Tokio);
@@ -78,16 +63,46 @@ fn an_early_error_or_panic_ends_a_tokio_program() {
     }
 }
 
+fn example(name: &str) -> PathBuf {
+    let path = Path::new(BINARY).with_file_name("examples").join(name);
+    assert!(path.exists(), "run `cargo build --example {name}`");
+    path
+}
+
 #[test]
-fn the_page_shows_what_the_examples_print() {
-    for name in ["tokio_host", "tokio_runtime"] {
-        let example = Path::new(BINARY).with_file_name("examples").join(name);
-        let output = program(example, "").output();
-        let output = output.expect("built by `cargo build --examples`");
-        assert!(output.status.success(), "{output:?}");
-        let transcript = format!("--example {name}\n{}```", text(&output.stdout));
-        assert!(PAGE.contains(&transcript), "{transcript}");
-    }
+fn the_page_shows_what_the_example_prints() {
+    let output = program(example("tokio_host"), "").output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let transcript = format!("--example tokio_host\n{}```", text(&output.stdout));
+    assert!(PAGE.contains(&transcript), "{transcript}");
+}
+
+#[test]
+fn own_runtime_runs_under_the_master() {
+    let mut master = program("python3", "master.py");
+    master.env("LAB_BINARY", example("tokio_runtime"));
+    master.env("CHATROOM_RUNTIME", "tokio");
+    master.env("CHATROOM_HOST", host().to_string());
+    let output = run_with(&mut master, include_bytes!("../message.input")).unwrap();
+    assert!(output.status.success(), "{output:?}");
+    assert_eq!(text(&output.stdout), include_str!("../message.output"));
+}
+
+#[test]
+fn own_runtime_is_the_default_and_has_log_tls_signals_and_recording() {
+    let host = host();
+    let recordings = folder();
+    let grid = GridFile::with_tls(&on(&[host]));
+    let mut serve = program(example("tokio_runtime"), &grid.serve(0, "--log info"));
+    serve.arg("--record").arg(&*recordings);
+    let (mut server, log) = Server::logged(serve, host, 10_000);
+    log.wait_for(&["listening", "runtime=\"tokio\""]);
+    log.wait_for(&["connections require a certificate"]);
+    let status = run(&format!("status --grid {grid}"));
+    assert!(status.status.success(), "{status:?}");
+    assert_eq!(server.end(Signal::TERM), Some(0));
+    let replayed = chatroom("replay").args(files(&recordings)).output();
+    assert!(text(&replayed.unwrap().stdout).contains("gave the same"));
 }
 
 #[test]
@@ -96,6 +111,7 @@ fn the_page_quotes_tested_code() {
     let code = words(concat!(
         include_str!("../../examples/tokio_host.rs"),
         include_str!("../../examples/tokio_runtime/runtime.rs"),
+        include_str!("../../examples/tokio_runtime/main.rs"),
         include_str!("embedding.rs"),
     ));
     let blocks: Vec<_> = PAGE.split("```rust\n").skip(1).collect();

@@ -10,7 +10,7 @@ use crate::liveness::{HANG_TIMEOUT, Liveness, Monitored};
 use crate::logging::{self, Verbosity};
 use crate::metrics::{self, Metrics, Resources};
 use crate::observer::{Reporter, log_disk_full};
-use crate::process::{self, CRASHED, Runtime, UNFINISHED};
+use crate::process::{self, CRASHED, UNFINISHED};
 use crate::reload;
 use crate::serve::Serve;
 use crate::server::{AnyServer, NodeWrapper};
@@ -159,17 +159,14 @@ impl Serve {
             remotes: site.remotes.clone(),
             clients: site.clients,
             metrics: metrics_at,
-            runtime: self.options.runtime.name(),
+            runtime: self.options.runtime.name,
             access: self.access(&site),
             non_default: service.non_default,
             expects_all: !service.has_spare_ids,
         };
         let reporter = Reporter::new(server_info, grid, metrics);
         let machine = Monitored::new(server, liveness);
-        let outcome = self
-            .options
-            .runtime
-            .run(machine, addresses, reporter, &stop);
+        let outcome = (self.options.runtime.run)(machine, addresses, reporter, &stop);
         drop(watchdog);
         match outcome {
             Ok(Outcome::Done) => {
@@ -192,21 +189,21 @@ impl Serve {
     fn check_threads(&self, servers: u32, stores: bool) -> Result<(), Failure> {
         let log = usize::from(self.options.log != Verbosity::Off);
         let scrapers = self.options.metrics.map_or(0, |_| metrics::THREADS);
-        let (runtime, hint) = match self.options.runtime {
-            // One reader per connection, if all are busy.
-            Runtime::Std => (
+        let (runtime, hint) = if self.options.runtime.has_thread_per_connection {
+            (
                 servers as usize,
                 "raise the limit (ulimit -u, or pids.max of the control group), or use --runtime smol, which needs no thread per connection",
-            ),
-            // The thread of async-io.
-            Runtime::Smol => (
+            )
+        } else {
+            // The thread of a reactor, such as async-io.
+            (
                 1,
                 "raise the limit (ulimit -u, or pids.max of the control group)",
-            ),
+            )
         };
         let count = log + scrapers + watchdog::THREADS + runtime + usize::from(stores);
         threads::check(count).map_err(|(made, cause)| {
-            let server = format!("a server in a grid of {servers} on {}", self.options.runtime.name());
+            let server = format!("a server in a grid of {servers} on {}", self.options.runtime.name);
             Failure::denied(
                 format!("{server} needs {count} additional threads, but only {made} can be started: {cause}"),
                 hint,
@@ -225,7 +222,7 @@ impl Serve {
         liveness: &Arc<Liveness>,
     ) -> Result<(Arc<Metrics>, SocketAddr), Failure> {
         self.options.check_exposure(at.ip())?;
-        let metrics = Metrics::new(site.id, site.servers(), self.options.runtime.name());
+        let metrics = Metrics::new(site.id, site.servers(), self.options.runtime.name);
         metrics.monitor(Arc::clone(liveness));
         let mut others: Vec<Box<dyn Collector>> = vec![Box::new(resources)];
         others.extend(tls.map(|tls| Box::new(tls) as Box<dyn Collector>));

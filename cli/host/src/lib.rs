@@ -41,6 +41,7 @@ pub mod process;
 mod reload;
 mod replay;
 mod reserved;
+mod runtimes;
 mod serve;
 mod server;
 mod service;
@@ -62,3 +63,4 @@ mod watchdog;
 mod window_counter;
 
 pub use own::main;
+pub use runtimes::set_runtime;

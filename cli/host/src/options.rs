@@ -4,7 +4,8 @@
 use crate::failure::Failure;
 use crate::logging::{LogFormat, Verbosity};
 use crate::metrics::Ready;
-use crate::process::{self, Runtime};
+use crate::process;
+use crate::runtimes::NamedRuntime;
 use crate::settings::Settings;
 use crate::site::Route;
 use crate::switch::Switch;
@@ -131,8 +132,8 @@ pub struct ServeOptions {
     #[arg(long, env = "CHATROOM_STATE", value_name = "DIR")]
     pub state: Option<PathBuf>,
     /// The server's I/O runtime. The choice makes no difference to clients and peers.
-    #[arg(long, env = "CHATROOM_RUNTIME", value_enum, default_value = "std")]
-    pub(crate) runtime: Runtime,
+    #[arg(long, env = "CHATROOM_RUNTIME", value_enum, default_value_t)]
+    pub(crate) runtime: NamedRuntime,
     /// The IP address on which all servers of the grid accept links and clients when --grid is not
     /// used.
     ///

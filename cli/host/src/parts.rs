@@ -16,6 +16,7 @@ pub use crate::{
     process::guard,
     replay::replay,
     reserved::has_agents,
+    runtimes::NamedRuntime,
     serve::Serve,
     service::Service,
     source::{Source, scalar},

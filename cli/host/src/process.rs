@@ -1,10 +1,8 @@
-//! A server as a process: its runtime, signals and exit statuses.
+//! A server as a process: its panics, signals and exit statuses.
 
 use crate::failure::Failure;
 use crate::signals;
-use chatroom_driver::{Addresses, Error, Observer, Outcome, Stop};
-use chatroom_machine::Machine;
-use clap::ValueEnum;
+use chatroom_driver::{Error, Stop};
 use std::cell::Cell;
 use std::io::ErrorKind;
 use std::net::IpAddr;
@@ -17,49 +15,6 @@ pub(crate) const CRASHED: u8 = 3;
 pub(crate) const UNFINISHED: u8 = 4;
 /// The hint for an error in which the operating system denied a thread or a file descriptor.
 pub const LIMITS: &str = "check the limits on processes and descriptors (ulimit -a)";
-
-/// The runtime of a server.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Runtime {
-    /// One thread per busy connection, up to 16.
-    Std,
-    /// One thread for all connections.
-    Smol,
-}
-
-impl Runtime {
-    /// The runtime's name on the command line.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Std => "std",
-            Self::Smol => "smol",
-        }
-    }
-
-    /// Runs a state machine on this runtime until it shuts down or crashes.
-    ///
-    /// # Errors
-    /// Any error of the driver.
-    pub fn run<M, O>(
-        self,
-        machine: M,
-        addresses: Addresses,
-        observer: O,
-        stop: &Stop,
-    ) -> Result<Outcome, Error>
-    where
-        M: Machine + Send,
-        O: Observer<M> + Send,
-    {
-        match self {
-            Self::Std => chatroom_runtime_std::run(machine, addresses, observer, stop),
-            Self::Smol => {
-                chatroom_runtime_smol::run_with_deputy(machine, addresses, observer, stop)
-            }
-        }
-    }
-}
 
 /// Makes a panic in any thread abort the process: peers should detect a dead server instead of
 /// keeping one that lacks a thread. Only a panic in a guarded call is caught.

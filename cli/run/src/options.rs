@@ -2,7 +2,7 @@
 
 use chatroom_host::input::duration;
 use chatroom_host::logging::{LogFormat, Verbosity};
-use chatroom_host::process::Runtime;
+use chatroom_host::parts::NamedRuntime;
 use clap::{Args, value_parser};
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -112,7 +112,7 @@ pub(crate) struct LocalOptions {
     pub(crate) base_port: Option<u16>,
     /// The runtime of the servers [default: std].
     #[arg(long, value_enum)]
-    pub(crate) runtime: Option<Runtime>,
+    pub(crate) runtime: Option<NamedRuntime>,
 }
 
 #[derive(Debug, Args)]

@@ -7,13 +7,14 @@ mod storage;
 mod timing;
 mod toy;
 
+pub use crate::Runtime;
 pub use arrivals::*;
 pub use ends::*;
 pub use storage::*;
 pub use toy::{Counts, ECHO, FLOOD, Plan, Toy, ToyEvent};
 
 use crate::{Addresses, Error, Observer, Outcome, Stop, Stopper};
-use chatroom_machine::{Checked, Checks, Dialled, Disconnect, Machine, RemoteId, Side};
+use chatroom_machine::{Checked, Checks, Dialled, Disconnect, RemoteId, Side};
 use chatroom_machine::{Duration, Instant};
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -26,23 +27,6 @@ use timing::repeat_if_stalled;
 
 /// The time limit for every expected event.
 const LONG: StdDuration = StdDuration::from_secs(30);
-
-/// A runtime to be tested.
-pub trait Runtime {
-    /// Runs a machine to its end.
-    ///
-    /// # Errors
-    /// The errors of the runtime.
-    fn run<M, O>(
-        machine: M,
-        addresses: Addresses,
-        observer: O,
-        stop: &Stop,
-    ) -> Result<Outcome, Error>
-    where
-        M: Machine + Send,
-        O: Observer<M> + Send;
-}
 
 /// Generates a test for each case of the suite, for a given runtime.
 #[macro_export]

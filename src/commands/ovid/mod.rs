@@ -15,8 +15,7 @@ use chatroom_core::{Config, Node, ServiceList, Services};
 use chatroom_host::failure::Failure;
 use chatroom_host::input;
 use chatroom_host::logging::Verbosity;
-use chatroom_host::parts::default_state_directory;
-use chatroom_host::process::Runtime;
+use chatroom_host::parts::{NamedRuntime, default_state_directory};
 use chatroom_serve::Serve;
 use clap::{Args, ValueEnum};
 use configuration::Configuration;
@@ -71,8 +70,8 @@ pub(crate) struct Ovid {
     #[arg(long)]
     expose: bool,
     /// The runtime of the server.
-    #[arg(long, env = "CHATROOM_RUNTIME", value_enum, default_value = "std")]
-    runtime: Runtime,
+    #[arg(long, env = "CHATROOM_RUNTIME", value_enum, default_value_t)]
+    runtime: NamedRuntime,
     /// The log level on standard error.
     #[arg(
         long,
@@ -195,7 +194,7 @@ impl Ovid {
             "--base-port=1".to_owned(),
             format!("--listen={}", at(self.own)),
             format!("--route={}", routes.join(",")),
-            format!("--runtime={}", self.runtime.name()),
+            format!("--runtime={}", self.runtime.name),
             format!("--log={}", name_of(self.log)),
         ];
         if self.expose {
