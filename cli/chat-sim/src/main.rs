@@ -1,5 +1,7 @@
 //! `chatroom sim` for the chat alone, so that a first simulation does not wait for the whole program.
 
+#[path = "../../sim/src/checks.rs"]
+mod checks;
 #[path = "../../sim/src/script/mod.rs"]
 mod script;
 
@@ -7,7 +9,7 @@ use chatroom_chat_world::chat::{self, ChatServers, server};
 use chatroom_cli::sim::{Replay, Run, Shrink, Trace};
 use chatroom_cli::sweep::{Merge, SweepSeeds};
 use chatroom_host::output::exit_with;
-use clap::Parser;
+use clap::{Parser, Subcommand};
 use std::process::ExitCode;
 
 /// How the commands that a report suggests begin.
@@ -16,6 +18,14 @@ const PROGRAM: &str = "cargo run -p chatroom-chat-sim";
 /// Simulate the chat from random seeds or a saved plan. `chatroom sim` also has the other
 /// protocols and the injected bugs.
 #[derive(Parser)]
+struct Arguments {
+    #[command(subcommand)]
+    command: Command,
+    #[command(flatten)]
+    checks: checks::Checks,
+}
+
+#[derive(Subcommand)]
 enum Command {
     Run(Run),
     Sweep(SweepSeeds),
@@ -27,8 +37,9 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    let servers = ChatServers::new(server);
-    let result = match Command::try_parse().unwrap_or_else(|error| exit_with(&error)) {
+    let arguments = Arguments::try_parse().unwrap_or_else(|error| exit_with(&error));
+    let servers = ChatServers::new(server).without(&arguments.checks.skipped());
+    let result = match arguments.command {
         Command::Run(command) => command.run(&servers, PROGRAM),
         Command::Sweep(command) => command.run(&servers, PROGRAM),
         Command::Merge(command) => command.run(),

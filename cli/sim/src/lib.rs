@@ -6,6 +6,7 @@
 // The print macros panic when nobody reads the output, so everything is printed through `output`.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
+mod checks;
 mod composition;
 mod explore;
 mod findings;
@@ -198,11 +199,13 @@ struct ServerOptions {
     #[arg(long, value_name = "NAME")]
     broken: Option<InjectedBug>,
     /// Simulate the agents defined in this grid file.
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["protocol", "order", "commit", "broken"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["protocol", "order", "commit", "broken", "skip_check"])]
     grid: Option<PathBuf>,
     /// The I/O layer between each server and the simulated network.
     #[arg(long, value_enum, default_value = "engine", conflicts_with_all = ["broken", "commit"])]
     driver: Driver,
+    #[command(flatten)]
+    checks: checks::Checks,
 }
 
 /// The layer between the simulated network and a server.
@@ -278,7 +281,21 @@ impl ServerOptions {
         if self.grid.is_some() || self.driver == Driver::Real {
             return Ok(None);
         }
-        Ok(Simulation::new(self.protocol()?, self.broken, self.commit).model)
+        Ok(self.simulation()?.model)
+    }
+
+    fn simulation(&self) -> Result<Simulation, Failure> {
+        let skipped = self.checks.skipped();
+        match self.protocol()? {
+            protocol if skipped.is_empty() => {
+                Ok(Simulation::new(protocol, self.broken, self.commit))
+            }
+            Protocol::Served(Choice::Chat) => Ok(simulations::chat_without(self.broken, &skipped)),
+            Protocol::Served(_) | Protocol::Entities => Err(Failure::usage(
+                "--skip-check is an option of the FIFO chat only",
+                "leave it out",
+            )),
+        }
     }
 
     /// Returns these options if they select a protocol. Otherwise fills them in from the notes of
@@ -405,7 +422,7 @@ impl ServerOptions {
             }
             return Ok(Box::new(servers));
         }
-        let simulation = Simulation::new(self.protocol()?, self.broken, self.commit);
+        let simulation = self.simulation()?;
         if self.driver == Driver::Real {
             return simulation.driven.ok_or_else(|| {
                 Failure::usage(

@@ -91,20 +91,26 @@ macro_rules! simulations {
 chatroom_serve::protocols!(simulations);
 
 fn chat(bug: Option<InjectedBug>, _: Option<CommitBy>) -> Simulation {
+    chat_without(bug, &[])
+}
+
+/// Returns the simulations of the chat without some of its optional checks.
+pub(crate) fn chat_without(bug: Option<InjectedBug>, checks: &[&'static str]) -> Simulation {
+    let correct = ChatServers::new(server).without(checks);
     let (servers, model): (Subject, Box<dyn AnyModel>) = match bug {
         Some(InjectedBug::Chat(bug)) => {
-            let broken = broken_servers(bug);
-            let make = broken.make;
-            (Box::new(broken), Box::new(Explored(make)))
+            let broken = broken_servers(bug).without(checks);
+            let model = Explored::new(broken.make).without(checks);
+            (Box::new(broken), Box::new(model))
         }
         _ => (
-            Box::new(ChatServers::new(server)),
-            Box::new(Explored(server)),
+            Box::new(correct.clone()),
+            Box::new(Explored::new(server).without(checks)),
         ),
     };
     Simulation {
         servers,
-        driven: Some(Box::new(Driven::new(erased(ChatServers::new(server))))),
+        driven: Some(Box::new(Driven::new(erased(correct)))),
         model: Some(model),
         bugs: chat::broken::Defect::ALL
             .iter()

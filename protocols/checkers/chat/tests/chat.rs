@@ -13,7 +13,7 @@ use chatroom_sim::generate::Profile;
 use chatroom_sim::names::{Client, Host};
 use chatroom_sim::plan::{Change, Plan};
 use chatroom_sim::shrink::Budget;
-use chatroom_sim::subject::AnySubject;
+use chatroom_sim::subject::{AnySubject, sweep_seed};
 use chatroom_sim::sweep::Sweep;
 use chatroom_sim::trace::{Record, RecordKind, Recorder};
 use std::collections::BTreeSet;
@@ -40,10 +40,11 @@ fn sweep(profile: Profile, seeds: u64) {
         jobs: 2,
         time: None,
     };
-    let swept = sweep.run(|seed| run_seed(server, seed, profile).verdict, &mut |_| {});
+    let servers = ChatServers::new(server);
+    let swept = sweep.run(|seed| sweep_seed(&servers, seed, profile), &mut |_| {});
     if let Some((seed, _)) = swept.first {
         let failure = Failure::of_seed(
-            &ChatServers::new(server),
+            &servers,
             seed,
             profile,
             Budget::default(),

@@ -2,8 +2,8 @@
 //! asked for its log and for the servers that are alive.
 
 use super::judge::{
-    ACCURACY, COMPLETENESS, EMPTY_START, FIFO, INCARNATION_ORDER, NO_CREATION, NO_DUPLICATION, OWN,
-    PREFIX, REPLIES, VALIDITY,
+    ACCURACY, ARRIVAL_TIME, COMPLETENESS, EMPTY_START, FIFO, INCARNATION_ORDER, NO_CREATION,
+    NO_DUPLICATION, OWN, PREFIX, REPLIES, VALIDITY, how_to_skip,
 };
 use super::{Chat, delivery};
 use crate::explored::{violated, without_timeouts};
@@ -18,7 +18,28 @@ use std::hash::Hash;
 
 /// Chat servers for the explorer, created by a function from their configuration.
 #[derive(Clone, Copy, Debug)]
-pub struct Explored<F>(pub F);
+pub struct Explored<F> {
+    make: F,
+    checks_arrivals: bool,
+}
+
+impl<F> Explored<F> {
+    /// Creates a model whose servers are created by `make`.
+    pub const fn new(make: F) -> Self {
+        Self {
+            make,
+            checks_arrivals: true,
+        }
+    }
+
+    /// Leaves out optional checks. Without `arrival-time`, the explorer no longer knows an entry's
+    /// session, and so finds a gap only while that session lasts.
+    #[must_use]
+    pub fn without(mut self, checks: &[&'static str]) -> Self {
+        self.checks_arrivals = !checks.contains(&ARRIVAL_TIME);
+        self
+    }
+}
 
 /// A broadcast, identified by server, incarnation and number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -84,7 +105,7 @@ where
         let mut config = Config::new(host.into(), servers.into());
         config.observe = true;
         config.times = without_timeouts();
-        (self.0)(config)
+        (self.make)(config)
     }
 
     fn command(&self, host: u8, incarnation: u8, number: u8) -> Vec<u8> {
@@ -131,7 +152,11 @@ where
         let known = log.len();
         let entries = new.split(|b| *b == b',').filter(|entry| !entry.is_empty());
         for entry in entries {
-            check_entry(state, host, cause, &mut log, entry)?;
+            let id = check_entry(state, host, &log, entry)?;
+            log.push(id);
+            if self.checks_arrivals {
+                check_arrival(state, host, cause, id)?;
+            }
         }
         if cause == Cause::Command && log.len() == known {
             let own = text_of(last_of(state, host));
@@ -179,8 +204,16 @@ where
                 let host = wire.host(side);
                 let peer = wire.host(1 - side);
                 let end = &ends[1 - side];
-                let got = end.memory.first.map(|first| first + ends[side].memory.got);
-                if got != Some(state.commands_sent(peer, end.incarnation)) {
+                let log = state.memory(host).map_or(&[][..], |memory| &memory.log);
+                let incarnation = end.incarnation;
+                let mut due = end.memory.first.unwrap_or(0)..state.commands_sent(peer, incarnation);
+                if !due.all(|number| {
+                    log.contains(&Id {
+                        host: peer,
+                        incarnation,
+                        number,
+                    })
+                }) {
                     let text = format!(
                         "when quiescent, server {host} has not received all broadcasts of server {peer} on {wire}"
                     );
@@ -213,14 +246,13 @@ fn last_of<M: Model>(state: &State<M>, host: u8) -> Id {
     }
 }
 
-/// Checks one new entry of a log.
-fn check_entry<M: Model<Memory = Memory, End = End>>(
-    state: &mut State<M>,
+/// Checks one new entry of a log, and returns its broadcast.
+fn check_entry<M: Model>(
+    state: &State<M>,
     host: u8,
-    cause: Cause,
-    log: &mut Vec<Id>,
+    log: &[Id],
     entry: &[u8],
-) -> Result<(), Violation> {
+) -> Result<Id, Violation> {
     let shown = String::from_utf8_lossy(entry);
     let known = id_of(entry).filter(|id| id.number < state.commands_sent(id.host, id.incarnation));
     let Some(id) = known else {
@@ -246,13 +278,23 @@ fn check_entry<M: Model<Memory = Memory, End = End>>(
             return violated(FIFO, text);
         }
     }
-    log.push(id);
+    Ok(id)
+}
+
+/// Checks that a new entry is the one that was due on the link that the server has just read.
+fn check_arrival<M: Model<End = End>>(
+    state: &mut State<M>,
+    host: u8,
+    cause: Cause,
+    id: Id,
+) -> Result<(), Violation> {
+    let shown = text_of(id);
     if cause == Cause::Command && id == last_of(state, host) {
         return Ok(());
     }
     let Cause::Line(wire, side) = cause else {
-        let text = format!("server {host} delivered {shown}, which it had not received");
-        return violated(NO_CREATION, text);
+        let text = format!("server {host} delivered {shown}, which it had not just received");
+        return violated(ARRIVAL_TIME, text + &how_to_skip(ARRIVAL_TIME));
     };
     let ends = state.ends_mut(wire);
     let first = ends[1 - side].memory.first;
@@ -261,7 +303,7 @@ fn check_entry<M: Model<Memory = Memory, End = End>>(
     ends[side].memory.got += 1;
     if (id.host, id.incarnation) != peer {
         let text = format!("server {host} delivered {shown} from a link of another incarnation");
-        return violated(NO_CREATION, text);
+        return violated(ARRIVAL_TIME, text + &how_to_skip(ARRIVAL_TIME));
     }
     let Some(due) = due.filter(|due| id.number >= *due) else {
         let text = format!("server {host} delivered {shown} from before the session {wire}");

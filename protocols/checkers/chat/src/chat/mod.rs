@@ -20,8 +20,8 @@ pub use setup::Setup;
 use crate::advice::refused;
 use broken::{Broken, Defect};
 
-use chatroom_chat::{ChatServer, Config, NodeEvent};
-use chatroom_core::{Counters, Gauges};
+use chatroom_chat::{ChatEvent, ChatServer, Config, NodeEvent};
+use chatroom_core::{Counters, Gauges, Limits, Node, Protocol};
 use chatroom_machine::{Checked, Machine};
 use chatroom_sim::engine::{Spawn, World};
 use chatroom_sim::generate::{Draft, Profile};
@@ -30,7 +30,7 @@ use chatroom_sim::sometimes::Sometimes;
 use chatroom_sim::subject::{self, Judged, Subject};
 use chatroom_sim::trace::{Record, RecordKind};
 
-/// A server that [`Judge`] can check: the chat itself or a variant with an injected bug.
+/// A server that [`Judge`] can check: the chat itself, a changed one, or one with an injected bug.
 pub trait Chat: Machine<Event = NodeEvent> + 'static {
     /// The current gauges.
     fn gauges(&self) -> Gauges;
@@ -38,9 +38,14 @@ pub trait Chat: Machine<Event = NodeEvent> + 'static {
     fn counters(&self) -> &Counters;
     /// The size of the log in bytes.
     fn log_bytes(&self) -> u64;
+    /// Whether the server has this command. Asked only of lines that [`Judge`] does not know.
+    #[must_use]
+    fn is_command(limits: &Limits, line: &str) -> bool {
+        chatroom_chat::Chat::parse(limits, line).is_ok()
+    }
 }
 
-impl Chat for ChatServer {
+impl<P: Protocol<Event = ChatEvent> + 'static> Chat for Node<P> {
     fn gauges(&self) -> Gauges {
         Self::gauges(self)
     }
@@ -50,7 +55,11 @@ impl Chat for ChatServer {
     }
 
     fn log_bytes(&self) -> u64 {
-        self.protocol().bytes()
+        self.protocol().metrics().log_size.1
+    }
+
+    fn is_command(limits: &Limits, line: &str) -> bool {
+        P::parse(limits, line).is_ok()
     }
 }
 
@@ -115,18 +124,30 @@ pub fn delivery(record: &Record) -> Option<String> {
 }
 
 /// The system under test for the chat: servers that a function creates from their configuration.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct ChatServers<F> {
     /// Creates a server.
     pub make: F,
     /// The bug injected into the servers, if any.
     bug: Option<Defect>,
+    skipped: Vec<&'static str>,
 }
 
 impl<F> ChatServers<F> {
     /// Creates a subject whose servers are created by `make`.
     pub const fn new(make: F) -> Self {
-        Self { make, bug: None }
+        Self {
+            make,
+            bug: None,
+            skipped: Vec::new(),
+        }
+    }
+
+    /// Leaves out some of the [optional checks](judge::OPTIONAL). Other names have no effect.
+    #[must_use]
+    pub fn without(mut self, checks: &[&'static str]) -> Self {
+        self.skipped = checks.to_vec();
+        self
     }
 }
 
@@ -136,6 +157,7 @@ pub fn broken_servers(bug: Defect) -> ChatServers<impl Fn(Config) -> Broken + Co
     ChatServers {
         make: move |config| Broken::new(config, bug),
         bug: Some(bug),
+        skipped: Vec::new(),
     }
 }
 
@@ -149,7 +171,7 @@ impl<M: Chat, F: Fn(Config) -> M + Clone> Subject for ChatServers<F> {
 
     fn prepare(&self, plan: &Plan) -> Result<(Grid<F>, Judge), PlanError> {
         let setup = Setup::of(plan)?;
-        let checker = Judge::new(plan, setup.clone());
+        let checker = Judge::new(plan, setup.clone()).without(&self.skipped);
         Ok((Grid::new(setup, self.make.clone()), checker))
     }
 
@@ -158,8 +180,10 @@ impl<M: Chat, F: Fn(Config) -> M + Clone> Subject for ChatServers<F> {
     }
 
     fn options(&self) -> String {
-        self.bug
-            .map_or_else(String::new, |bug| format!(" --broken {bug}"))
+        let bug = self.bug.iter().map(|bug| format!(" --broken {bug}"));
+        let skipped = self.skipped.iter();
+        bug.chain(skipped.map(|check| format!(" --skip-check {check}")))
+            .collect()
     }
 
     fn advice(plan: &Plan) -> Vec<String> {

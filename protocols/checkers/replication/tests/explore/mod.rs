@@ -52,7 +52,7 @@ fn search<M: Chat + Clone + Hash>(
     bounds: &Bounds,
     reduction: Reduction,
 ) -> (Report, Option<Found>) {
-    explore(&Explored(make), bounds, reduction, ALL, &mut |_| ())
+    explore(&Explored::new(make), bounds, reduction, ALL, &mut |_| ())
 }
 
 fn walk<M: Chat + Clone + Hash>(
@@ -60,7 +60,7 @@ fn walk<M: Chat + Clone + Hash>(
     bounds: &Bounds,
     steps: &[Step],
 ) -> Walked {
-    walk_model(&Explored(make), bounds, steps)
+    walk_model(&Explored::new(make), bounds, steps)
 }
 
 /// Searches with and without the reduction, and checks that the results agree, including the
@@ -119,7 +119,7 @@ fn independent_steps_commute_in_every_state() {
     let mut pairs = 0;
     let mut kinds = BTreeSet::new();
     for bounds in [bounds(3, 1, 1, 0, 0), down, bounds(3, 1, 0, 0, 1)] {
-        let (more, found) = independent_steps_commute(&Explored(server), &bounds);
+        let (more, found) = independent_steps_commute(&Explored::new(server), &bounds);
         pairs += more;
         kinds.extend(found);
     }
@@ -141,7 +141,7 @@ fn limited_search_is_not_exhaustive() {
             ..ALL
         };
         let (report, _) = explore(
-            &Explored(server),
+            &Explored::new(server),
             &bounds,
             Reduction::None,
             limit,
@@ -150,7 +150,7 @@ fn limited_search_is_not_exhaustive() {
         assert_eq!(report.exhausted, exhausted, "{report:?}");
     }
     let (report, found) = explore(
-        &Explored(server),
+        &Explored::new(server),
         &bounds,
         Reduction::None,
         limit,
@@ -185,7 +185,8 @@ fn caught(fault: Fault, bounds: &Bounds, property: &str, text: &str) -> Found {
         found.expect("a search that did not end found something")
     });
     assert_eq!(reduced.violation.property, property, "{reduced:?}");
-    assert_eq!(reduced.violation.text, text, "{reduced:?}");
+    let said = reduced.violation.text.split(". This check").next();
+    assert_eq!(said, Some(text), "{reduced:?}");
     assert_eq!(full.violation.property, property, "{full:?}");
     assert_eq!(reduced.steps.len(), full.steps.len(), "{fault:?}");
     let path = saved(bounds, &reduced.steps);
@@ -196,7 +197,7 @@ fn caught(fault: Fault, bounds: &Bounds, property: &str, text: &str) -> Found {
     step.retain(|record| Some(record.at) == at);
     let delivered = step.iter().rfind(|record| delivery(record).is_some());
     let marked = match property {
-        "1-no-creation" | "2-no-duplication" | "3-fifo" => delivered,
+        "1-no-creation" | "2-no-duplication" | "3-fifo" | "arrival-time" => delivered,
         _ => None,
     };
     let found = walked
@@ -277,18 +278,20 @@ fn log_resent_on_reconnect_is_caught() {
 
 #[test]
 fn partial_line_treated_as_complete_is_caught() {
-    for (fault, text) in [
+    for (fault, property, text) in [
         (
             Fault::DeliversPartialLine,
+            judge::NO_CREATION,
             "server 1 has s0l0n0 in its log, which was never broadcast",
         ),
         (
             Fault::CompletesPartialLine,
-            "server 1 delivered s0l0n0., which it had not received",
+            judge::ARRIVAL_TIME,
+            "server 1 delivered s0l0n0., which it had not just received",
         ),
     ] {
         let bounds = bounds(2, 1, 1, 0, 0);
-        let found = caught(fault, &bounds, judge::NO_CREATION, text);
+        let found = caught(fault, &bounds, property, text);
         assert!(matches!(found.steps.last(), Some(Step::Tear(..))));
     }
 }
@@ -308,7 +311,7 @@ fn partial_line_joined_to_next_incarnation_is_caught() {
     for (fault, property, text) in [
         (
             Fault::CompletesLineBeforeNext,
-            judge::NO_CREATION,
+            judge::ARRIVAL_TIME,
             "server 0 delivered s1l0n0. from a link of another incarnation",
         ),
         (

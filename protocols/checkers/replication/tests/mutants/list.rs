@@ -5,11 +5,11 @@ use crate::altered::Fault as Alteration;
 use chatroom_chat::Config;
 use chatroom_chat_world::chat::broken::Defect;
 use chatroom_chat_world::chat::judge::{
-    ACCURACY, BOUNDS, COMPLETENESS, EMPTY_START, FIFO, INCARNATION_ORDER, NO_CREATION,
-    NO_DUPLICATION, OWN, PREFIX, REPLIES, VALIDITY,
+    ACCURACY, ARRIVAL_TIME, BOUNDS, COMPLETENESS, EMPTY_START, FIFO, INCARNATION_ORDER,
+    NO_CREATION, NO_DUPLICATION, OWN, PREFIX, REPLIES, VALIDITY, WIRE_FORMAT,
 };
 use chatroom_machine::Duration;
-use chatroom_sim::generate::Profile::{self, Calm, Chaos, Crash, Members};
+use chatroom_sim::generate::Profile::{self, Chaos, Crash, Members, Swarm};
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum ServerKind {
@@ -38,7 +38,7 @@ pub(crate) const PANIC: &str = "panic";
 pub(crate) const ACCEPT_NOT_PAUSED: &str = "accept-not-paused";
 
 /// All checkers. Each catches a mutant.
-pub(crate) const CHECKERS: [&str; 18] = [
+pub(crate) const CHECKERS: [&str; 20] = [
     NO_CREATION,
     NO_DUPLICATION,
     FIFO,
@@ -51,6 +51,8 @@ pub(crate) const CHECKERS: [&str; 18] = [
     COMPLETENESS,
     ACCURACY,
     BOUNDS,
+    WIRE_FORMAT,
+    ARRIVAL_TIME,
     MISUSE,
     BAD_HANDLE,
     LIVELOCK,
@@ -142,10 +144,16 @@ pub(crate) fn mutants() -> Vec<Mutant> {
             Crash,
             OWN,
         ),
-        teaching(
-            "a message waits for the next wake-up",
-            Defect::LostWakeup,
-            Calm,
+        altered(
+            "a session stalls while another peer is dead",
+            Alteration::StopsAtDeadPeer,
+            Crash,
+            ARRIVAL_TIME,
+        ),
+        altered(
+            "broadcasts stop at the first dead peer",
+            Alteration::StopsAtDeadPeer,
+            Crash,
             VALIDITY,
         ),
         altered(
@@ -193,8 +201,14 @@ pub(crate) fn mutants() -> Vec<Mutant> {
         altered(
             "a resumed session skips broadcasts that the peer lacks",
             Alteration::SkipsOnResume,
-            Chaos,
+            Swarm,
             FIFO,
+        ),
+        altered(
+            "a resumed session skips broadcasts that fit a small lag limit",
+            Alteration::SkipsOnResume,
+            Chaos,
+            WIRE_FORMAT,
         ),
         altered(
             "a resumed session repeats broadcasts that the peer has",

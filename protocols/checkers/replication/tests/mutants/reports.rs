@@ -93,8 +93,8 @@ fn check<M: Chat>(make: impl Fn(chatroom_chat::Config) -> M + Clone, mut failure
 fn failure_report_has_events_and_minimal_plan() {
     let resent = Altered::make(Fault::ResendsLog);
     check(resent.clone(), first(resent, Profile::Crash));
-    let joined = |config| Teaching::new(config, Defect::CutShort);
-    check(joined, first(joined, Profile::Crash));
+    let twice = |config| Teaching::new(config, Defect::Twice);
+    check(twice, first(twice, Profile::Crash));
 }
 
 #[test]

@@ -4,7 +4,7 @@
 
 mod links;
 
-use super::judge::{COMPLETENESS, FIFO, NO_CREATION, NO_DUPLICATION, VALIDITY};
+use super::judge::{ACCURACY, COMPLETENESS, FIFO, NO_CREATION, NO_DUPLICATION};
 use super::{Chat, server};
 use chatroom_chat::{ChatServer, Config, NodeEvent};
 use chatroom_core::{Counters, Gauges, LINKS};
@@ -36,7 +36,7 @@ pub enum Defect {
 const NEVER: Duration = Duration::from_millis(3_600_000);
 
 impl Defect {
-    /// All injected bugs, in the order of the properties that they break.
+    /// All injected bugs.
     pub const ALL: [Self; 5] = [
         Self::CutShort,
         Self::Twice,
@@ -76,7 +76,7 @@ impl Defect {
             Self::CutShort => NO_CREATION,
             Self::Twice => NO_DUPLICATION,
             Self::Gap => FIFO,
-            Self::LostWakeup => VALIDITY,
+            Self::LostWakeup => ACCURACY,
             Self::NeverSuspects => COMPLETENESS,
         }
     }

@@ -17,6 +17,8 @@ pub(super) enum Request {
     Crash,
     /// Not a command: the server must reply with an error.
     Invalid,
+    /// A line that begins like none of our commands. It is invalid, unless the chat was changed.
+    Other(Box<str>),
     /// An HTTP request: the server must close the connection.
     Http,
 }
@@ -76,6 +78,8 @@ pub(super) struct ClientState {
     pub(super) lines: u64,
     /// The number of lines that were commands.
     pub(super) commands: u64,
+    /// The number of added commands that the client sent, each of which may get an error.
+    pub(super) added: u64,
     /// Whether the client was told that no connection slot is free.
     pub(super) refused: bool,
     pub(super) requests: VecDeque<PendingRequest>,
@@ -154,7 +158,11 @@ fn parse_request(line: &[u8], max_message: usize) -> Request {
             Some(text) if !text.is_empty() && text.len() <= max_message => {
                 Request::Broadcast(text.into())
             }
-            Some(_) | None => Request::Invalid,
+            Some(_) => Request::Invalid,
+            None => match line.split(' ').next() {
+                Some("get" | "alive" | "crash" | "broadcast") => Request::Invalid,
+                _ => Request::Other(line.into()),
+            },
         },
     }
 }

@@ -1,18 +1,13 @@
-//! The chat's checker: an observer that verifies the twelve properties of the protocol. It
-//! identifies a broadcast by server, incarnation (one process, from start to exit) and sequence
-//! number, never by its payload.
+//! The chat's checker: an observer that verifies the twelve guarantees from the servers' logs and
+//! replies.
 //!
-//! An incarnation numbers the broadcasts that it accepts. When it comes up on a link, the session's
-//! first number is the count so far. A link delivers bytes in order, so the r-th message that the
-//! other side takes from it must be number first + r. This tells equal messages apart, and detects
-//! each gap, repetition, reordering, late copy and truncated payload at the message where it
-//! happens.
+//! An incarnation (one process, from start to exit) numbers the broadcasts that it accepts. The
+//! entries that a log has from it must be consecutive broadcasts, from the start of one of their
+//! sessions on. A gap must be announced. Only if a server sends no `hello`, the greeting in which
+//! it says which broadcasts it has, may a new session leave a gap without that.
 //!
-//! If both sides send `hello`, the greeting in which a server says which broadcasts it has, the
-//! broadcasts must continue right after the last one received, unless the sender has broadcast more
-//! than the lag limit (the bound on the bytes queued for a peer) since the last acknowledgement.
-//! With servers that send none, gaps between sessions are allowed if anything besides crashes
-//! happens.
+//! The [optional checks](OPTIONAL) also look at what travels on links, and when. They are reported
+//! at the end of a run, and only if it has broken no guarantee.
 //!
 //! Damaged bytes may change identities and payloads, so with the fault profile `bytes`, which
 //! damages them, the delivery properties (1 to 4 and 6 to 8) and the reasons for lost links are not
@@ -20,6 +15,7 @@
 
 mod client;
 mod faults;
+mod inbox;
 mod members;
 mod property;
 mod reach;
@@ -102,6 +98,11 @@ pub struct Judge {
     unchecked_at: Instant,
     next_scan: Instant,
     sometimes: Sometimes,
+    /// The optional checks that are left out, and the first failure of another one.
+    skipped: Vec<&'static str>,
+    deferred: Option<Violation>,
+    /// The commands that clients sent, and that a changed chat has in addition to ours.
+    added_commands: Vec<Box<str>>,
 }
 
 fn past(since: Instant, span: Duration, now: Instant) -> bool {
@@ -160,6 +161,30 @@ impl Judge {
             unchecked_at: Instant::ZERO,
             next_scan: Instant::ZERO,
             sometimes,
+            skipped: Vec::new(),
+            deferred: None,
+            added_commands: Vec::new(),
+        }
+    }
+
+    /// Leaves out some of the [`OPTIONAL`] checks.
+    pub(crate) fn without(mut self, checks: &[&'static str]) -> Self {
+        self.skipped = checks.to_vec();
+        self
+    }
+
+    /// Keeps the failure of an optional check for the end of the run, so that it does not hide a
+    /// broken guarantee.
+    fn defer(&mut self, check: &'static str, text: String, events: &[u64]) {
+        if self.deferred.is_none() && !self.skipped.contains(&check) {
+            self.deferred = violated::<()>(check, text + &how_to_skip(check), events).err();
+        }
+    }
+
+    /// Like [`defer`](Self::defer), for a failure that another wire format or a delay may explain.
+    fn defer_either(&mut self, text: String, events: &[u64]) {
+        if self.skipped.is_empty() {
+            self.defer(WIRE_FORMAT, text, events);
         }
     }
 
@@ -290,16 +315,12 @@ impl Judge {
         let now = context.now;
         let step = context.step;
         match event {
-            NodeEvent::Protocol(ChatEvent::Delivered {
-                sender: _,
-                conn: None,
-                text,
-            }) => self.handle_broadcast(now, step, who, text)?,
-            NodeEvent::Protocol(ChatEvent::Delivered {
-                sender,
-                conn: Some(conn),
-                text,
-            }) => return self.handle_delivery(now, step, who, *conn, *sender, text),
+            NodeEvent::Protocol(ChatEvent::Delivered { sender, conn, text }) => {
+                if conn.is_some() || *sender != u32::from(who.host.0) {
+                    return self.handle_delivery(now, step, who, *conn, *sender, text);
+                }
+                self.handle_broadcast(now, step, who, text)?;
+            }
             NodeEvent::Up { peer, conn } => self.handle_up(now, step, who, *peer, *conn)?,
             NodeEvent::Down {
                 peer,
@@ -321,7 +342,7 @@ impl Judge {
                 let known = self.no_hello >> (who.host.0 % 64) & 1 == 0;
                 if known && !self.damaged {
                     let text = format!("server {who} skipped a line of server {peer}");
-                    return violated(NO_CREATION, text, &[step]);
+                    self.defer(WIRE_FORMAT, text, &[step]);
                 }
             }
             NodeEvent::Resized { before: _, servers } => {
@@ -353,7 +374,9 @@ impl Judge {
         self.next_scan = context.now + SCAN;
         for host in 0..self.hosts {
             self.check_silences(context.now, context.step, host)?;
-            self.check_stalls(context.now, context.step, host)?;
+            if let Some((text, events)) = self.find_stall(context.now, context.step, host) {
+                self.defer(ARRIVAL_TIME, text, &events);
+            }
             self.check_membership(context.now, context.step, host)?;
             for other in 0..host {
                 self.check_reconnection(context.now, context.step, host, other)?;
@@ -369,9 +392,9 @@ impl Judge {
         self.check_validity(context.now, context.step)?;
         self.check_pending(context.now, context.step)?;
         self.check_watch_events(context.step)?;
-        self.check_counters(context)?;
+        self.check_counters(context);
         self.count_partial_arrivals();
-        Ok(())
+        self.deferred.take().map_or(Ok(()), Err)
     }
 }
 
@@ -402,7 +425,7 @@ impl<M: Chat> Observer<M> for Judge {
                 link,
                 offset: _,
                 bytes,
-            } => self.handle_received(now, step, *who, *link, bytes),
+            } => self.handle_received::<M>(now, step, *who, *link, bytes),
             Event::Sent {
                 who,
                 conn: _,

@@ -1,4 +1,4 @@
-//! The names of the properties, as violations carry them, numbered as in
+//! The names of the properties, as violations carry them. The guarantees are numbered as in
 //! docs/reference/guarantees.md.
 
 /// Property: every entry of a log is an earlier broadcast, byte for byte.
@@ -30,3 +30,19 @@ pub const COMPLETENESS: &str = "10-completeness";
 pub const ACCURACY: &str = "11-accuracy";
 /// Property: nothing grows past its limit, and no client is left without service.
 pub const BOUNDS: &str = "12-bounds";
+
+/// Check: servers send each other only their clients' broadcasts, unchanged, and the lines that
+/// keep up a session. Stream positions, counters and queues agree with that.
+pub const WIRE_FORMAT: &str = "wire-format";
+/// Check: a broadcast is sent at once, and delivered as it arrives.
+pub const ARRIVAL_TIME: &str = "arrival-time";
+/// The checks of how this chat is built. Another chat may fail them and keep all guarantees.
+pub const OPTIONAL: [&str; 2] = [WIRE_FORMAT, ARRIVAL_TIME];
+
+/// Returns what the report of an optional check adds to its text.
+pub(crate) fn how_to_skip(check: &str) -> String {
+    format!(
+        ". This check is not a guarantee: leave it out with `--skip-check {check}`, or in a test \
+         with `.without(&[\"{check}\"])`"
+    )
+}

@@ -7,7 +7,7 @@ use super::client::WatchEvent;
 use super::state::Side;
 use super::{
     ACCURACY, AFTERMATH, BOUNDS, COMPLETENESS, Chat, CheckResult, Context, DETECTION_LIMIT, Judge,
-    RECONNECT_LIMIT, cases, past, violated,
+    RECONNECT_LIMIT, WIRE_FORMAT, cases, past, violated,
 };
 use chatroom_core::{CloseReason, Gauges, HEARTBEAT, Limits};
 use chatroom_machine::{Conn, Duration, Instant};
@@ -20,7 +20,7 @@ const REPLY: u64 = 1024;
 /// More than late timers and jitter can delay a heartbeat.
 const HEARTBEAT_DELAY: Duration = Duration::from_millis(50);
 /// A lag limit below this many bytes is small enough for a simulated run to reach.
-const SMALL_LAG: usize = 1 << 20;
+pub(super) const SMALL_LAG: usize = 1 << 20;
 
 impl Judge {
     pub(super) fn count_survived_pause(&mut self, who: Incarnation) {
@@ -86,10 +86,16 @@ impl Judge {
         state.latest_link[index] = Some(link);
         state.set_up(index, Some(link));
         let ours = &mut self.links[link].sides[side];
-        ours.first = Some((state.broadcasts.len() as u64, step));
+        let first = state.broadcasts.len() as u64;
+        ours.first = Some((first, step));
         ours.base = state.broadcast_bytes;
         ours.up = true;
         ours.last_received = now;
+        ours.last_busy = now;
+        if let Some(other) = other {
+            let inbox = &mut self.state_mut(other).inboxes[who.host.index()];
+            inbox.sessions.push((who.number, first));
+        }
         self.queue_watch_event(now, who, WatchEvent::Up(index));
         Ok(())
     }
@@ -389,7 +395,7 @@ impl Judge {
         link: usize,
         written: u64,
         last: usize,
-    ) -> CheckResult {
+    ) {
         let side = usize::from(self.links[link].sides[1].who == Some(who));
         let ours = &self.links[link].sides[side];
         // A lower bound: `sent` also counts heartbeats and the greeting.
@@ -398,9 +404,8 @@ impl Judge {
         if queued > limit {
             let text =
                 format!("server {who} has {queued} bytes queued for a peer, more than {limit}");
-            return violated(BOUNDS, text, &[step]);
+            self.defer(WIRE_FORMAT, text, &[step]);
         }
-        Ok(())
     }
 
     pub(super) fn handle_log_full(&mut self, step: u64, who: Incarnation) -> CheckResult {

@@ -5,9 +5,9 @@
 //! sent `watch`.
 
 use super::client::{ClientState, PendingRequest, Request, WatchEvent, is_refusal};
-use super::sessions::shown;
+use super::sessions::{MAX_HEARTBEAT, shown};
 use super::{
-    BOUNDS, CheckResult, EMPTY_START, Judge, OWN, REPLIES, SETTLED, cases, past, violated,
+    BOUNDS, Chat, CheckResult, EMPTY_START, Judge, OWN, REPLIES, SETTLED, cases, past, violated,
 };
 use chatroom_chat::HISTORY;
 use chatroom_core::{CloseReason, MASTERS};
@@ -119,7 +119,7 @@ impl Judge {
         violated(BOUNDS, text, &[step])
     }
 
-    pub(super) fn handle_received(
+    pub(super) fn handle_received<M: Chat>(
         &mut self,
         now: Instant,
         step: u64,
@@ -142,6 +142,9 @@ impl Judge {
         let side = usize::from(self.links[index].sides[1].who == Some(who));
         let link = &mut self.links[index];
         link.sides[side].last_received = now;
+        if bytes.len() as u64 > MAX_HEARTBEAT {
+            link.sides[side].last_busy = now;
+        }
         link.sides[side].received += bytes.len() as u64;
         link.sides[side].within_line = !bytes.ends_with(b"\n");
         link.server_received += bytes.len() as u64;
@@ -156,8 +159,17 @@ impl Judge {
         if has_broadcast && requests.last().is_some_and(|last| *last == Request::Get) {
             self.sometimes.hit(cases::PIPELINED);
         }
-        for request in requests {
+        for mut request in requests {
             client.lines += 1;
+            if let Request::Other(line) = request {
+                if M::is_command(&self.limits, &line) {
+                    client.commands += 1;
+                    client.added += 1;
+                    self.added_commands.push(line);
+                    continue;
+                }
+                request = Request::Invalid;
+            }
             client.commands += u64::from(!matches!(request, Request::Invalid | Request::Http));
             if let Request::Watch(count) = request
                 && client.expected_events.is_none()
@@ -300,7 +312,7 @@ impl Judge {
                 self.check_alive(who, step, &pending, ids)?;
             } else if line.starts_with("error ") {
                 self.check_error(who, client, step, line)?;
-            } else {
+            } else if self.added_commands.is_empty() {
                 let text = format!(
                     "server {who} sent a master the invalid line {}",
                     shown(line)
@@ -342,12 +354,7 @@ impl Judge {
                 {
                     return Ok(pending);
                 }
-                other @ (Request::Get
-                | Request::Alive
-                | Request::Watch(_)
-                | Request::Crash
-                | Request::Invalid
-                | Request::Http) => {
+                other => {
                     let text = format!("server {who} replied {} to {other:?}", shown(line));
                     return violated(REPLIES, text, &[pending.step, step]);
                 }
@@ -472,9 +479,18 @@ impl Judge {
             client.watch_ambiguous |= client.expected_events.take().is_some();
             return Ok(());
         }
+        client.remove_completed();
+        let is_due = |pending: &PendingRequest| match &pending.request {
+            Request::Broadcast(_) => self.state(who).log_was_full,
+            request => *request == Request::Invalid,
+        };
+        if client.added > 0 && !client.requests.front().is_some_and(is_due) {
+            client.added -= 1;
+            return Ok(());
+        }
         if let Some(pending) = client.next_unanswered() {
             match &pending.request {
-                Request::Invalid => {
+                Request::Invalid | Request::Other(_) => {
                     self.sometimes.hit(cases::REFUSED);
                     return Ok(());
                 }
@@ -541,7 +557,18 @@ impl Judge {
             let Some((step, event)) = client.received_events.pop_front() else {
                 break;
             };
-            let due = expected.pop_front().map(|(_, due)| due);
+            // A server that drops a peer while it sends may first log what it has at hand.
+            let since = expected[0].0;
+            let is_overtaken = |(at, due): &(Instant, WatchEvent)| {
+                *at == since
+                    && matches!(
+                        (due, &event),
+                        (WatchEvent::Down(_), WatchEvent::Delivered(..))
+                    )
+            };
+            let index = expected.iter().position(|next| !is_overtaken(next));
+            let index = index.filter(|index| expected[*index].0 == since);
+            let due = expected.remove(index.unwrap_or(0)).map(|(_, due)| due);
             if due.as_ref() != Some(&event) {
                 let text = format!("server {who} sent a watcher {event:?} instead of {due:?}");
                 return violated(REPLIES, text, &[step]);

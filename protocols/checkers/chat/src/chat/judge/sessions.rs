@@ -4,47 +4,25 @@
 //! The properties are numbered as in docs/reference/guarantees.md.
 
 use super::client::WatchEvent;
-use super::state::{Broadcast, Position, Side};
+use super::inbox::Reading;
+use super::reach::SMALL_LAG;
+use super::state::{Broadcast, IncarnationState, Position, Side};
 use super::{
-    CheckResult, EMPTY_START, FIFO, INCARNATION_ORDER, Judge, NO_CREATION, NO_DUPLICATION, PREFIX,
-    SETTLED, STALL, VALIDITY, cases, past, violated,
+    ARRIVAL_TIME, CheckResult, EMPTY_START, FIFO, INCARNATION_ORDER, Judge, NO_CREATION,
+    NO_DUPLICATION, PREFIX, SETTLED, STALL, VALIDITY, WIRE_FORMAT, cases, past, violated,
 };
 use chatroom_core::HEARTBEAT;
 use chatroom_machine::{Conn, Instant};
-use chatroom_sim::names::Incarnation;
-use chatroom_sim::observer::{Ending, Violation};
+use chatroom_sim::names::{Host, Incarnation};
+use chatroom_sim::observer::Ending;
 use chatroom_sim::waiver::Cause;
-use core::fmt;
 
 /// The minimum framing of a message on a link, in bytes: `msg`, an id of one digit, two spaces and
 /// a newline.
 const FRAMING: u64 = 7;
 /// The longest heartbeat: `ping`, a blank, two digits and a newline, or `ack` with eight digits;
 /// plus the lines that begin a session, spread over the first two heartbeats.
-const MAX_HEARTBEAT: u64 = 64;
-
-/// A delivery, formatted only when needed, which is rare.
-struct Delivery<'a> {
-    who: Incarnation,
-    text: &'a str,
-    from: Incarnation,
-}
-
-impl Delivery<'_> {
-    /// Describes the delivery with the number of the broadcast.
-    fn numbered(&self, number: u64) -> String {
-        let Self { who, text, from } = self;
-        let text = shown(text);
-        format!("server {who} delivered broadcast {number} of {from} ({text})")
-    }
-}
-
-impl fmt::Display for Delivery<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { who, text, from } = self;
-        write!(f, "server {who} delivered {} from {from}", shown(text))
-    }
-}
+pub(super) const MAX_HEARTBEAT: u64 = 64;
 
 impl Judge {
     pub(super) fn handle_broadcast(
@@ -54,10 +32,14 @@ impl Judge {
         who: Incarnation,
         text: &str,
     ) -> CheckResult {
-        self.attribute(step, who, text)?;
-        let state = &mut self.incarnations[who.host.index()][who.number as usize];
+        let attributed = self.attribute(step, who, text);
+        self.append(now, who, who.host.0.into(), text);
+        if attributed.is_err() && self.is_of_added_command(text) {
+            return Ok(());
+        }
+        attributed?;
+        let state = self.state_mut(who);
         let sessions: Vec<usize> = state.up.iter().copied().flatten().collect();
-        let number = state.broadcasts.len() as u64;
         state.broadcast_bytes += text.len() as u64 + FRAMING;
         let written = state.broadcast_bytes;
         state.broadcasts.push(Broadcast {
@@ -68,17 +50,28 @@ impl Judge {
             arrived: 0,
             end: written,
         });
-        state.append(text);
-        state.last[who.host.index()] = Some((who.number, number));
-        self.queue_watch_event(
-            now,
-            who,
-            WatchEvent::Delivered(who.host.index(), text.into()),
-        );
         for link in sessions {
-            self.check_lag(step, who, link, written, text.len())?;
+            self.check_lag(step, who, link, written, text.len());
         }
         Ok(())
+    }
+
+    fn append(&mut self, now: Instant, who: Incarnation, sender: u32, text: &str) {
+        self.state_mut(who).append(text);
+        let event = WatchEvent::Delivered(sender as usize, text.into());
+        self.queue_watch_event(now, who, event);
+    }
+
+    /// Returns whether a text may be in a log without a broadcast, as that of `tell 1 TEXT` may.
+    fn is_of_added_command(&self, text: &str) -> bool {
+        self.added_commands.iter().any(|line| line.ends_with(text))
+    }
+
+    /// Returns whether a new session of two servers may leave a gap without announcing it.
+    fn may_jump(&self, one: Host, other: Host) -> bool {
+        let omits_hello = |host: Host| self.no_hello >> (host.0 % 64) & 1 == 1;
+        let is_forgetful = omits_hello(one) || omits_hello(other);
+        is_forgetful && !self.strict || self.members.ever_removed(one, other)
     }
 
     pub(super) fn handle_delivery(
@@ -86,86 +79,81 @@ impl Judge {
         now: Instant,
         step: u64,
         who: Incarnation,
-        conn: Conn,
+        conn: Option<Conn>,
         sender: u32,
         text: &str,
     ) -> CheckResult {
-        let (link, side) = self.find_link(who, conn, step)?;
-        let state = &mut self.incarnations[who.host.index()][who.number as usize];
-        state.append(text);
-        state.deliveries += 1;
-        self.queue_watch_event(
-            now,
-            who,
-            WatchEvent::Delivered(sender as usize, text.into()),
-        );
+        self.append(now, who, sender, text);
+        self.state_mut(who).deliveries += 1;
+        let index = sender as usize;
         if self.damaged {
             return Ok(());
         }
-        let [ours, theirs] = match side {
-            0 => [0, 1],
-            _ => [1, 0],
-        };
-        let Some(from) = self.links[link].sides[theirs].who else {
-            let text =
-                format!("server {who} delivered a message from a master's connection {conn}");
+        if index >= self.hosts || index == who.host.index() {
+            let text = shown(text);
+            let text = format!("server {who} delivered {text} from {sender}, which is not a peer");
             return violated(NO_CREATION, text, &[step]);
-        };
-        let delivery = Delivery { who, text, from };
-        if from.host.0 != u16::try_from(sender).unwrap_or(u16::MAX) {
-            return violated(
-                NO_CREATION,
-                format!("{delivery} as a broadcast of server {sender}"),
-                &[step],
-            );
         }
-        let Some((first, began)) = self.links[link].sides[theirs].first else {
-            return violated(
-                EMPTY_START,
-                format!("{delivery} before their session began"),
-                &[step],
-            );
-        };
-        if self.state(who).missed[from.host.index()] > 0 {
-            let text = format!("{delivery} after dropping an earlier message from it");
-            return violated(FIFO, text, &[step, began]);
+        // The link does not decide whether the entry is right: the server may have held the message.
+        let link = conn.and_then(|conn| self.handles[who.host.index()].get(conn));
+        let host = Host(sender as u16);
+        let inbox = &self.state(who).inboxes[index];
+        let mut readings = inbox.after(
+            text,
+            &self.incarnations[index],
+            self.may_jump(who.host, host),
+        );
+        if self.is_of_added_command(text) {
+            readings.extend(&inbox.readings);
+            readings.sort_unstable();
+            readings.dedup();
+            self.state_mut(who).inboxes[index].readings = readings;
+            return Ok(());
         }
-        let up = self.links[link].sides[ours].up;
-        let number = self.next_number(link, ours, first);
-        self.links[link].sides[ours].delivered += 1;
-        if let Some(position) = &mut self.state_mut(who).positions[from.host.index()] {
+        let before = inbox.readings[0];
+        let has_dropped = self.state(who).missed[index] > 0;
+        let Some(&Reading {
+            incarnation: Some(number),
+            next,
+            ..
+        }) = readings.first().filter(|_| !has_dropped)
+        else {
+            return self.explain(step, who, host, link, text);
+        };
+        let from = Incarnation { host, number };
+        if before.incarnation.is_some_and(|before| before < number) {
+            self.sometimes.hit(cases::TWO_INCARNATIONS);
+        } else if before.incarnation.is_some() && next > before.next + 1 {
+            self.sometimes.hit(cases::GAP);
+        }
+        self.count_delivery(from, next - 1, text);
+        let state = self.state_mut(who);
+        state.inboxes[index].readings = readings;
+        if let Some(position) = &mut state.positions[index] {
             position.set(now, position.number + 1);
         }
-        let expected = self.state(from).broadcasts.get(number as usize);
-        let same = expected.is_some_and(|expected| *expected.text == *text);
-        if !up {
-            let last = self.state(who).last[from.host.index()];
-            let newer = last.is_some_and(|(incarnation, _)| incarnation > from.number);
-            let property = if newer { INCARNATION_ORDER } else { FIFO };
-            let text = format!("{delivery} on a link without a session");
-            return violated(property, text, &[step, began]);
+        let session = state.up[index];
+        let Some((link, side)) = link.filter(|(link, _)| session == Some(*link)) else {
+            let text = shown(text);
+            let text = format!("server {who} delivered {text} from {from} outside their session");
+            self.defer(ARRIVAL_TIME, text, &[step]);
+            return Ok(());
+        };
+        self.links[link].sides[side].delivered += 1;
+        if self.links[link].had_messages_before {
+            self.sometimes.hit(cases::REPEATED_SESSION);
         }
-        if !same {
-            return self.explain(step, began, first, number, &delivery);
-        }
-        self.check_order(step, who, from, number, &delivery)?;
-        self.count_delivery(link, from, number, text);
         Ok(())
     }
 
-    /// Returns the number of the next broadcast due at side `ours` of a session: the number that
-    /// the other side announced or, without an announcement, the one that follows from the
-    /// session's start.
-    fn next_number(&self, link: usize, ours: usize, first: u64) -> u64 {
-        let sides = &self.links[link].sides;
-        let announced = sides[ours]
-            .who
-            .zip(sides[1 - ours].who)
-            .and_then(|(who, from)| {
-                let position = self.state(who).positions[from.host.index()].as_ref()?;
-                (position.incarnation == from.number).then_some(position.number)
-            });
-        announced.unwrap_or(first + sides[ours].delivered)
+    /// Returns the first broadcast of `from` that `who` has neither delivered nor reported as
+    /// dropped. Their session began with broadcast `first`.
+    fn due(&self, who: Incarnation, from: Incarnation, first: u64) -> Option<&Broadcast> {
+        let state = self.state(who);
+        let inbox = &state.inboxes[from.host.index()];
+        let next = inbox.due(from.number, first, self.may_jump(who.host, from.host));
+        let next = next + state.missed[from.host.index()];
+        self.state(from).broadcasts.get(next as usize)
     }
 
     /// Handles the announcement of a peer's next broadcast: the one after those already received
@@ -184,21 +172,22 @@ impl Judge {
         let theirs = 1 - side;
         let other = &self.links[link].sides[theirs];
         let (Some(from), Some((first, began))) = (other.who, other.first) else {
-            return if self.damaged {
-                Ok(())
-            } else {
+            if !self.damaged {
                 let text = format!(
                     "server {who} received a position in broadcasts before the session began"
                 );
-                violated(EMPTY_START, text, &[step])
-            };
+                self.defer(WIRE_FORMAT, text, &[step]);
+            }
+            return Ok(());
         };
         let index = from.host.index();
         if let Some(position) = &mut self.state_mut(who).positions[index] {
             position.end_outage(now);
         }
         if lost > 0 {
-            self.state_mut(who).lost += lost;
+            let state = self.state_mut(who);
+            state.lost += lost;
+            *state.inboxes[index].lost.entry(from.number).or_default() += lost;
             self.queue_watch_event(now, who, WatchEvent::Gap(index, lost));
         }
         let before = (count as usize).checked_sub(1);
@@ -226,7 +215,7 @@ impl Judge {
             let text = format!(
                 "server {who} continues after {count} broadcasts of {from}, {lost} of them lost: expected {expected}"
             );
-            return violated(FIFO, text, &[step, began]);
+            self.defer_either(text, &[step, began]);
         }
         if lost > 0 {
             self.sometimes.hit(cases::GAP);
@@ -241,7 +230,11 @@ impl Judge {
                 let text = format!(
                     "server {who} lost {lost} broadcasts that are within the last {kept} bytes of {from}"
                 );
-                return violated(FIFO, text, &[step, began]);
+                // Headers and other messages may fill a small limit.
+                if self.limits.lag >= SMALL_LAG {
+                    return violated(FIFO, text, &[step, began]);
+                }
+                self.defer(WIRE_FORMAT, text, &[step, began]);
             }
         } else if known.is_some() {
             self.sometimes.hit(cases::RESUMED);
@@ -254,19 +247,52 @@ impl Judge {
         Ok(())
     }
 
-    /// Reports which property is broken by a message that is not the next one due.
+    /// Reports which property is broken by an entry from `host` that is not the next one due. It is
+    /// blamed on the session of `link`, or else on the latest one.
     fn explain(
         &self,
         step: u64,
-        began: u64,
-        first: u64,
-        number: u64,
-        delivery: &Delivery<'_>,
+        who: Incarnation,
+        host: Host,
+        link: Option<(usize, usize)>,
+        text: &str,
     ) -> CheckResult {
-        let Delivery { from, text, .. } = *delivery;
+        let state = self.state(who);
+        let links = link.map(|(link, _)| link).into_iter();
+        let session = links
+            .chain(state.latest_link[host.index()])
+            .flat_map(|link| &self.links[link].sides)
+            .find_map(|side| side.who.filter(|from| from.host == host).zip(side.first));
+        let entry = shown(text);
+        let Some((from, (first, began))) = session else {
+            let text =
+                format!("server {who} delivered {entry} from {host} before their session began");
+            return violated(EMPTY_START, text, &[step]);
+        };
+        let delivery = format!("server {who} delivered {entry} from {from}");
+        let inbox = &state.inboxes[host.index()];
+        if state.missed[host.index()] > 0 {
+            let text = format!("{delivery} after dropping an earlier message from it");
+            return violated(FIFO, text, &[step, began]);
+        }
+        let latest = inbox.readings[0].incarnation.unwrap_or(0);
+        let has_text =
+            |sender: &&IncarnationState| sender.broadcasts.iter().any(|sent| *sent.text == *text);
+        if (link.is_none() || from.number < latest)
+            && let Some(earlier) = self.incarnations[host.index()][..latest as usize]
+                .iter()
+                .rfind(has_text)
+        {
+            let text = format!(
+                "server {who} delivered {entry} from {} after messages of the later incarnation {host}.{latest}",
+                earlier.who
+            );
+            return violated(INCARNATION_ORDER, text, &[step]);
+        }
         let broadcasts = &self.state(from).broadcasts;
-        let first = first as usize;
-        let number = number as usize;
+        let number = inbox.due(from.number, first, self.may_jump(who.host, host)) as usize;
+        let earliest = inbox.sessions.iter().find(|(of, _)| *of == from.number);
+        let first = earliest.map_or(first, |(_, first)| *first) as usize;
         let expected = broadcasts.get(number);
         let due = expected.map_or_else(String::new, |expected| {
             format!(": expected broadcast {number} ({})", shown(&expected.text))
@@ -301,60 +327,13 @@ impl Judge {
             return violated(NO_CREATION, text, &events);
         };
         events.push(broadcasts[index].step);
-        let text = format!("{} {what}{due}", delivery.numbered(index as u64));
+        let text =
+            format!("server {who} delivered broadcast {index} of {from} ({entry}) {what}{due}");
         violated(property, text, &events)
     }
 
-    /// Checks the order of a message and the earlier entries of the log.
-    fn check_order(
-        &mut self,
-        step: u64,
-        who: Incarnation,
-        from: Incarnation,
-        number: u64,
-        delivery: &Delivery<'_>,
-    ) -> CheckResult {
-        let position = self.state(who).positions[from.host.index()].as_ref();
-        let known = position.is_some_and(|position| position.incarnation == from.number);
-        let strict = self.strict;
-        let state = self.state_mut(who);
-        let last = state.last[from.host.index()].replace((from.number, number));
-        let Some((incarnation, last)) = last else {
-            return Ok(());
-        };
-        if incarnation > from.number {
-            let host = from.host;
-            let text =
-                format!("{delivery} after messages of the later incarnation {host}.{incarnation}");
-            return violated(INCARNATION_ORDER, text, &[step]);
-        }
-        if incarnation < from.number {
-            self.sometimes.hit(cases::TWO_INCARNATIONS);
-            return Ok(());
-        }
-        if number == last {
-            let text = format!("{} twice", delivery.numbered(number));
-            return violated(NO_DUPLICATION, text, &[step]);
-        }
-        if number < last {
-            let text = format!("{} after broadcast {last}", delivery.numbered(number));
-            return violated(FIFO, text, &[step]);
-        }
-        if number > last + 1 {
-            if strict && !known {
-                let text = format!(
-                    "{} after broadcast {last}, although no link broke",
-                    delivery.numbered(number)
-                );
-                return violated(FIFO, text, &[step]);
-            }
-            self.sometimes.hit(cases::GAP);
-        }
-        Ok(())
-    }
-
     /// Counts a correct arrival.
-    fn count_delivery(&mut self, link: usize, from: Incarnation, number: u64, text: &str) {
+    fn count_delivery(&mut self, from: Incarnation, number: u64, text: &str) {
         let state = &mut self.incarnations[from.host.index()][from.number as usize];
         let (before, rest) = state.broadcasts.split_at_mut(number as usize);
         rest[0].arrived += 1;
@@ -370,9 +349,6 @@ impl Judge {
         if text.len() + 3 >= self.limits.text {
             self.sometimes.hit(cases::LONGEST);
         }
-        if self.links[link].had_messages_before {
-            self.sometimes.hit(cases::REPEATED_SESSION);
-        }
     }
 
     /// Checks that everything broadcast on sessions that still stand has arrived, unless it is
@@ -383,7 +359,8 @@ impl Judge {
         }
         let mut whole = 0;
         let mut is_owed = false;
-        for (number, link) in self.links.iter().enumerate() {
+        let mut overdue = None;
+        for link in &self.links {
             let [one, other] = &link.sides;
             if !one.up || !other.up {
                 continue;
@@ -395,11 +372,7 @@ impl Judge {
                     continue;
                 };
                 whole += u64::from(to.delivered > 0);
-                // Messages that were not kept have been announced.
-                let missed = self.state(receiver).missed[sender.host.index()];
-                let ours = usize::from(core::ptr::eq(to, other));
-                let next = self.next_number(number, ours, first) + missed;
-                let due = self.state(sender).broadcasts.get(next as usize);
+                let due = self.due(receiver, sender, first);
                 is_owed |= due.is_some();
                 let late = due.filter(|broadcast| past(broadcast.at, SETTLED, now));
                 if let Some(broadcast) = late
@@ -417,9 +390,17 @@ impl Judge {
                         shown(&broadcast.text),
                         broadcast.at
                     );
-                    return violated(VALIDITY, text, &[began, broadcast.step, step]);
+                    let events = [began, broadcast.step, step];
+                    // On a busy link, it may be behind headers or have arrived only just now.
+                    if past(to.last_busy, SETTLED, now) {
+                        return violated(VALIDITY, text, &events);
+                    }
+                    overdue = Some((text, events));
                 }
             }
+        }
+        if let Some((text, events)) = overdue {
+            self.defer_either(text, &events);
         }
         if is_owed {
             self.sometimes.waive(VALIDITY, Cause::EARLY_END, now);
@@ -428,12 +409,14 @@ impl Judge {
         Ok(())
     }
 
-    /// Checks that no session of a host is stalled while messages are due on it: bytes must keep
-    /// arriving, whatever other peers do.
-    pub(super) fn check_stalls(&self, now: Instant, step: u64, host: usize) -> CheckResult {
-        let Some(state) = self.running(host).filter(|state| !state.shutting_down) else {
-            return Ok(());
-        };
+    /// Finds a session of a host on which no bytes arrive, although messages are due on it.
+    pub(super) fn find_stall(
+        &self,
+        now: Instant,
+        step: u64,
+        host: usize,
+    ) -> Option<(String, [u64; 3])> {
+        let state = self.running(host).filter(|state| !state.shutting_down)?;
         for link in state.up.iter().copied().flatten() {
             let [one, other] = &self.links[link].sides;
             let (to, from) = if one.who == Some(state.who) {
@@ -444,15 +427,11 @@ impl Judge {
             let (Some(sender), Some((first, began))) = (from.who, from.first) else {
                 continue;
             };
-            let broadcasts = &self.state(sender).broadcasts;
-            let missed = state.missed[sender.host.index()];
-            let ours = usize::from(one.who != Some(state.who));
-            let due = broadcasts.get((self.next_number(link, ours, first) + missed) as usize);
-            if let Some(due) = due
+            if past(to.last_received.max(state.resumed_at), STALL, now)
+                && let Some(due) = self.due(state.who, sender, first)
                 && from.up
                 && !state.log_was_full
                 && past(due.at, STALL, now)
-                && past(to.last_received.max(state.resumed_at), STALL, now)
                 && !self.damaged
                 && past(
                     self.last_fault_between(sender.host, state.who.host, now),
@@ -467,10 +446,10 @@ impl Judge {
                     state.who,
                     to.last_received
                 );
-                return violated(VALIDITY, text, &[began, due.step, step]);
+                return Some((text, [began, due.step, step]));
             }
         }
-        Ok(())
+        None
     }
 
     /// Counts the broadcasts of killed incarnations that reached only some peers.
@@ -499,10 +478,7 @@ impl Judge {
     }
 
     /// Checks that a server's counters agree with what was observed.
-    pub(super) fn check_counters<M: super::Chat>(
-        &self,
-        context: &super::Context<'_, M>,
-    ) -> Result<(), Violation> {
+    pub(super) fn check_counters<M: super::Chat>(&mut self, context: &super::Context<'_, M>) {
         for incarnations in &self.incarnations {
             let Some(state) = incarnations.last().filter(|state| state.ended.is_none()) else {
                 continue;
@@ -525,10 +501,9 @@ impl Judge {
                     "server {} counted {counted:?} broadcasts, deliveries and dropped messages, but reported {reported:?}",
                     state.who
                 );
-                return violated(super::BOUNDS, text, &[context.step]);
+                return self.defer_either(text, &[context.step]);
             }
         }
-        Ok(())
     }
 }
 

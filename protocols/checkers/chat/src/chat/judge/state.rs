@@ -5,6 +5,7 @@
 //! on it to be up.
 
 use super::client::{ClientState, WatchEvent};
+use super::inbox::Inbox;
 use chatroom_core::{HEARTBEAT, SUSPICION};
 use chatroom_machine::{Conn, Duration, Instant};
 use chatroom_sim::names::{Host, Incarnation, Peer};
@@ -107,8 +108,8 @@ pub(super) struct IncarnationState {
     pub(super) log: Vec<u8>,
     /// The end of each entry in `log`.
     pub(super) ends: Vec<usize>,
-    /// By server: the incarnation and number of its last broadcast in the log.
-    pub(super) last: Vec<Option<(u32, u64)>>,
+    /// By server: which of its broadcasts are in the log.
+    pub(super) inboxes: Vec<Inbox>,
     /// By server: the link of the current session.
     pub(super) up: Vec<Option<usize>>,
     /// Every set of live servers so far, as bit masks, the latest last.
@@ -149,7 +150,7 @@ impl IncarnationState {
             broadcasts: Vec::new(),
             log: Vec::new(),
             ends: Vec::new(),
-            last: vec![None; hosts],
+            inboxes: vec![Inbox::new(); hosts],
             up: vec![None; hosts],
             alive: vec![1 << who.host.index()],
             watch_events: Vec::new(),
@@ -196,6 +197,8 @@ pub(super) struct Side {
     pub(super) delivered: u64,
     /// When this side last received bytes, or reported its peer as up.
     pub(super) last_received: Instant,
+    /// When it last received more than heartbeats at once, or reported its peer as up.
+    pub(super) last_busy: Instant,
     /// The number of bytes that this side has received and sent since the link was opened.
     pub(super) received: u64,
     pub(super) sent: u64,
