@@ -2,7 +2,7 @@
 # Tests pages in headless Chromium: the simulator's diagrams (page.py), a page of another origin
 # that tries to command live servers (web.py), and the page of `chatroom up` with live grids
 # (up.py) and with agents (agents.py). entities.py tests that page with entities, and examples/rooms.
-# chat.py tests the names, commands and gaps of its chat.
+# chat.py tests the names, commands and gaps of its chat, and marks.py the marks in its logs.
 # tabs.py tests the gateway's /chatroom.js, and scripts.py `chatroom up --script`.
 # Needs Debian's packages chromium and chromium-driver. Without them it says so and succeeds, unless
 # CHATROOM_BROWSER=must. With a folder as argument, it leaves screenshots there.
@@ -48,6 +48,7 @@ else
 fi
 python3 tests/browser/up.py "${CARGO_TARGET_DIR:-target}/debug/chatroom" "$@"
 python3 tests/browser/chat.py "${CARGO_TARGET_DIR:-target}/debug/chatroom" "$@"
+python3 tests/browser/marks.py "${CARGO_TARGET_DIR:-target}/debug/chatroom" "$@"
 python3 tests/browser/scripts.py "${CARGO_TARGET_DIR:-target}/debug/chatroom" "$@"
 python3 tests/browser/agents.py "${CARGO_TARGET_DIR:-target}/debug/chatroom" "$@"
 python3 tests/browser/entities.py "${CARGO_TARGET_DIR:-target}/debug/chatroom" "$@"

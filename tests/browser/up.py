@@ -448,7 +448,7 @@ class OtherProtocols(unittest.TestCase):
         everywhere = "[...document.querySelectorAll('.log')].filter((log) => log.textContent.includes('%s')).length === 3"
         with Browser() as browser:
             for options, command, shown in [
-                    (["--protocol", "paxos"], "msg 7 hello", everywhere % "hello"),
+                    (["--protocol", "paxos"], "hello", everywhere % "hello"),
                     (["--protocol", "commit"], "add song url", everywhere % "add song url"),
                     (["--protocol", "kv"], "put key value", "document.getElementById('events').textContent.includes('ok')"),
                     (["--order", "total"], "hello", everywhere % "hello")]:

@@ -3,11 +3,12 @@
 use crate::connection::Connection;
 use crate::grid::Grid;
 use crate::lines::next_line;
-use crate::server::{Status, TAIL};
+use crate::playlist;
+use crate::server::{Status, field};
 use crate::settings::Protocol;
 use smol::Timer;
 use smol::channel::Receiver;
-use smol::future::or;
+use smol::future::{or, pending};
 use smol::io::{AsyncWriteExt, BufReader};
 use std::io;
 use std::rc::Rc;
@@ -27,6 +28,10 @@ const WATCHED_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The pause before a server that was not started here is dialled again.
 const WATCHED_REDIAL_PAUSE: Duration = Duration::from_millis(500);
 
+/// Subscribes to a chat, beginning with as much of its past as a server keeps. The reply to `alive`
+/// separates replayed events from new ones.
+const WATCH: &str = "watch 10000\nalive\n";
+
 /// Runs the web UI's client for a server that was started here. Reconnects if the server closes the
 /// connection, as it does if this program falls too far behind.
 pub(crate) async fn run_client(
@@ -38,10 +43,11 @@ pub(crate) async fn run_client(
     let protocol = grid.settings.protocol;
     let is_foreign = grid.foreign().is_some();
     let begin = if protocol.is_chat() && !is_foreign {
-        "watch\n"
+        WATCH
     } else {
         ""
     };
+    let mut is_again = false;
     loop {
         let connected = grid.connect(id).await;
         if commands.is_closed() {
@@ -52,6 +58,10 @@ pub(crate) async fn run_client(
             continue;
         };
         grid.handle_client_connected(id, incarnation);
+        if is_again && begin == WATCH {
+            grid.servers.borrow_mut()[id].is_replaying = true;
+            grid.texts.borrow_mut().begin(id, true);
+        }
         let asking = async {
             loop {
                 if is_foreign {
@@ -68,7 +78,18 @@ pub(crate) async fn run_client(
                 }
             }
         };
+        let asking_for_songs = async {
+            if protocol != Protocol::Commit || is_foreign {
+                return pending().await;
+            }
+            loop {
+                let _ = playlist::poll(&grid, id, POLL_INTERVAL).await;
+                Timer::after(POLL_INTERVAL).await;
+            }
+        };
+        let asking = or(asking, asking_for_songs);
         or(exchange(&grid, id, connection, begin, &commands), asking).await;
+        is_again = true;
     }
 }
 
@@ -76,14 +97,7 @@ pub(crate) async fn run_client(
 /// runs.
 pub(crate) async fn watch(grid: Rc<Grid>, id: usize) {
     let protocol = grid.settings.protocol;
-    let begin = if protocol == Protocol::Chat {
-        // The reply to `alive` separates replayed events from new ones.
-        format!("watch {TAIL}\nalive\n")
-    } else if protocol.is_chat() {
-        "watch\nalive\n".to_owned()
-    } else {
-        String::new()
-    };
+    let begin = if protocol.is_chat() { WATCH } else { "" };
     loop {
         let reason = match grid.connect(id).await {
             Ok(connection) => {
@@ -94,7 +108,7 @@ pub(crate) async fn watch(grid: Rc<Grid>, id: usize) {
                         Timer::after(WATCHED_POLL_INTERVAL).await;
                     }
                 };
-                or(exchange(&grid, id, connection, &begin, &commands), asking).await
+                or(exchange(&grid, id, connection, begin, &commands), asking).await
             }
             Err(error) => error.to_string(),
         };
@@ -114,7 +128,8 @@ pub(crate) async fn exchange(
     let mut replies = BufReader::with_capacity(64 << 10, reads);
     let reading = async {
         let mut line = Vec::new();
-        while next_line(&mut replies, &mut line).await? {
+        // What a dead process has left unread must not count for its successor.
+        while next_line(&mut replies, &mut line).await? && !commands.is_closed() {
             match std::str::from_utf8(&line) {
                 Ok(line) => grid.handle_line(id, line),
                 Err(_) => grid.report(Some(id), "warn", "sent a reply that is not UTF-8"),
@@ -153,6 +168,13 @@ impl Grid {
     /// Handles a line that a server sent to the web UI's client.
     pub(crate) fn handle_line(&self, id: usize, line: &str) {
         let (word, rest) = line.split_once(' ').unwrap_or((line, ""));
+        // A replay may cover only the end of a log.
+        if word == "status"
+            && let Some(length) = field(rest, "texts").and_then(|texts| texts.parse().ok())
+            && self.settings.protocol == Protocol::Chat
+        {
+            self.texts.borrow_mut().lengths[id] = length;
+        }
         if self.is_watched() && self.handle_status_reply(id, word, rest) {
             return;
         }
@@ -166,24 +188,37 @@ impl Grid {
                 return;
             }
         }
+        let server = |word: &str| word.parse().ok().filter(|peer| *peer < self.n());
         match (self.settings.protocol.is_chat(), word) {
             (true, "delivered") => {
                 let (sender, text) = rest.split_once(' ').unwrap_or((rest, ""));
                 self.deliver(id, sender.parse().ok(), text);
             }
-            (true, "up" | "down") => {}
-            (true, "gap") => self.report(Some(id), "warn", &format!("missing messages: {line}")),
-            (false, "chatLog") => {
-                let known = {
-                    let server = &mut self.servers.borrow_mut()[id];
-                    server.log_requested = false;
-                    server.logged as usize
-                };
-                if !rest.is_empty() {
-                    for word in rest.split(',').skip(known) {
-                        self.deliver(id, None, word);
-                    }
+            (true, "alive") => self.servers.borrow_mut()[id].is_replaying = false,
+            (true, "down") => {}
+            (true, "up") => {
+                if let Some(peer) =
+                    server(rest).filter(|_| self.settings.protocol == Protocol::Chat)
+                {
+                    let mut texts = self.texts.borrow_mut();
+                    texts.note_unlinked(id, peer);
+                    texts.note_linked(id, peer);
                 }
+            }
+            (true, "gap") => {
+                let in_snapshot = self.settings.protocol == Protocol::Ordered;
+                let (sender, count) = rest.split_once(' ').unwrap_or_default();
+                if let (Some(sender), Ok(count)) = (server(sender), count.parse()) {
+                    self.texts.borrow_mut().skip(id, sender, count, in_snapshot);
+                }
+                if !in_snapshot {
+                    self.report(Some(id), "warn", &format!("missing messages: {line}"));
+                }
+            }
+            (false, "chatLog") => {
+                self.handle_whole_log(id, rest);
+                let server = &mut self.servers.borrow_mut()[id];
+                (server.log_requested, server.is_replaying) = (false, false);
             }
             (_, "error") => self.report(Some(id), "error", line),
             _ => self.report(Some(id), "reply", line),

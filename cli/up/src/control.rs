@@ -2,6 +2,7 @@
 
 use crate::action::Action;
 use crate::grid::{Grid, host};
+use crate::lines::excerpt;
 use crate::server::Status;
 use crate::settings::Protocol;
 use chatroom_machine::Duration as Span;
@@ -91,10 +92,14 @@ impl Grid {
 
     pub(crate) fn say(&self, id: usize, text: &str) -> Result<(), String> {
         let protocol = self.settings.protocol;
-        let is_command = text.starts_with("crash") || text.starts_with("msg ");
         let line = if protocol.is_chat() {
             format!("broadcast {text}\n")
-        } else if protocol != Protocol::Paxos || is_command {
+        } else if protocol != Protocol::Paxos {
+            if text.trim() == "crash" {
+                return Err(format!(
+                    "{text:?}: expected a request to the service; Kill ends a server"
+                ));
+            }
             format!("{text}\n")
         } else if text.contains(char::is_whitespace) {
             return Err(format!(
@@ -111,8 +116,13 @@ impl Grid {
         }
         let said = line.clone().into_bytes();
         self.send_command(id, line)?;
-        if self.foreign().is_some() {
+        if self.foreign().is_some() || protocol == Protocol::Paxos {
             self.remember_said(id, text);
+        }
+        if self.status(id) == Status::Stopped {
+            self.servers.borrow_mut()[id]
+                .waiting
+                .push(excerpt(text, 40));
         }
         let client = Client {
             host: host(id),

@@ -20,6 +20,16 @@ const SILENT: u32 = 20;
 /// How many of the user's recent messages are kept, to recognise them in peer traffic and logs.
 const MAX_REMEMBERED: usize = 1000;
 
+/// A message that the user sent.
+#[derive(Debug)]
+pub(crate) struct Said {
+    server: usize,
+    text: String,
+    /// With Paxos, the first offset in the log at which it can be, and whether it is there.
+    from: usize,
+    is_placed: bool,
+}
+
 /// Returns the commands with which a lab's servers are polled. The commit lab has no command that
 /// returns the whole state.
 const fn questions(protocol: Protocol) -> &'static [&'static str] {
@@ -55,7 +65,14 @@ impl Grid {
     /// Remembers a message that a server is about to broadcast.
     pub(crate) fn remember_said(&self, id: usize, text: &str) {
         let mut said = self.links.said.borrow_mut();
-        said.push_back((id, text.trim_end().to_owned()));
+        let servers = self.servers.borrow();
+        let ends = servers.iter().map(|server| server.answer.len());
+        said.push_back(Said {
+            server: id,
+            text: text.trim_end().to_owned(),
+            from: ends.max().unwrap_or(0),
+            is_placed: false,
+        });
         if said.len() > MAX_REMEMBERED {
             said.pop_front();
         }
@@ -69,10 +86,11 @@ impl Grid {
         for line in bytes.split(|byte| *byte == b'\n') {
             let found = said
                 .iter()
-                .filter(|(_, text)| memchr::memmem::find(line, text.as_bytes()).is_some())
-                .max_by_key(|(_, text)| text.len());
+                .map(|said| &said.text)
+                .filter(|text| memchr::memmem::find(line, text.as_bytes()).is_some())
+                .max_by_key(|text| text.len());
             match found {
-                Some((_, text)) => {
+                Some(text) => {
                     direction.record_message(b"msg", text.as_bytes(), self.now());
                     count += 1;
                 }
@@ -128,11 +146,7 @@ impl Grid {
         if !["alive", "messages", "chatLog"].contains(&word) {
             return false;
         }
-        let known = {
-            let server = &mut self.servers.borrow_mut()[id];
-            server.question = None;
-            server.answer.clone()
-        };
+        self.servers.borrow_mut()[id].question = None;
         if word == "alive" {
             let alive: BTreeSet<usize> = rest
                 .split(',')
@@ -140,12 +154,26 @@ impl Grid {
                 .collect();
             for peer in (0..self.n()).filter(|peer| *peer != id) {
                 self.direction(peer, id).set_heard(alive.contains(&peer));
+                // A peer that is stopped, or still hears this server, may have unread messages.
+                let is_cut_off =
+                    self.status(peer) == Status::Up && !self.direction(id, peer).is_heard();
+                if alive.contains(&peer) {
+                    self.texts.borrow_mut().note_linked(id, peer);
+                } else if is_cut_off && self.foreign().is_some() {
+                    self.texts.borrow_mut().note_unlinked(id, peer);
+                }
             }
-            return true;
+        } else {
+            self.handle_whole_log(id, rest.trim_end_matches('\r'));
         }
-        let rest = rest.trim_end_matches('\r');
+        true
+    }
+
+    /// Handles the reply to `get` or `get chatLog`.
+    pub(crate) fn handle_whole_log(&self, id: usize, rest: &str) {
+        let known = std::mem::replace(&mut self.servers.borrow_mut()[id].answer, rest.to_owned());
         if rest == known {
-            return true;
+            return;
         }
         let added = match rest.strip_prefix(&*known) {
             Some(added) if known.is_empty() => added,
@@ -156,37 +184,49 @@ impl Grid {
                     "error",
                     "its log lost or changed earlier messages, so it is shown from the start",
                 );
-                self.clear_log(id);
+                self.texts.borrow_mut().begin(id, true);
                 rest
             }
         };
-        let entries = split(added, &self.links.said.borrow());
+        let is_shared = self.settings.protocol == Protocol::Paxos;
+        let offset = is_shared.then_some(rest.len() - added.len());
+        let entries = split(added, offset, &mut self.links.said.borrow_mut());
         let lacks_relays = self.foreign().is_some() && self.networks().is_none();
         for (sender, text) in entries {
-            self.deliver(id, sender, text);
+            self.deliver(id, sender.filter(|_| !is_shared), text);
             // Without relays, a message is drawn when it has arrived.
             if let Some(sender) = sender.filter(|from| *from != id && lacks_relays) {
                 let direction = self.direction(sender, id);
                 direction.record_message(b"msg", text.as_bytes(), self.now());
             }
         }
-        self.servers.borrow_mut()[id].answer = rest.to_owned();
-        true
     }
 }
 
 /// Splits a comma-separated log into messages. Those in `said`, which the user sent, are returned
 /// with their senders, and are kept whole even if they contain commas.
-fn split<'a>(mut rest: &'a str, said: &VecDeque<(usize, String)>) -> Vec<(Option<usize>, &'a str)> {
+///
+/// If all servers share one log, `offset` is where `rest` begins in it. Each message is then
+/// recognised in one place only, so that `a,b` differs from `a` followed by `b`.
+fn split<'a>(
+    mut rest: &'a str,
+    offset: Option<usize>,
+    said: &mut VecDeque<Said>,
+) -> Vec<(Option<usize>, &'a str)> {
     let mut entries = Vec::new();
+    let end = offset.map(|offset| offset + rest.len());
     loop {
-        let begins = |text: &str| {
-            let after = rest.strip_prefix(text);
-            after.is_some_and(|after| after.is_empty() || after.starts_with(','))
-        };
-        let known = said.iter().filter(|(_, text)| begins(text));
-        let (sender, length) = match known.max_by_key(|(_, text)| text.len()) {
-            Some((sender, text)) => (Some(*sender), text.len()),
+        let at = end.map(|end| end - rest.len());
+        let known = said.iter_mut().filter(|said| {
+            let after = rest.strip_prefix(&said.text);
+            at.is_none_or(|at| at == said.from || (at > said.from && !said.is_placed))
+                && after.is_some_and(|after| after.is_empty() || after.starts_with(','))
+        });
+        let (sender, length) = match known.max_by_key(|said| (said.is_placed, said.text.len())) {
+            Some(said) => {
+                (said.from, said.is_placed) = (at.unwrap_or(0), at.is_some());
+                (Some(said.server), said.text.len())
+            }
             None => (None, rest.find(',').unwrap_or(rest.len())),
         };
         entries.push((sender, &rest[..length]));
@@ -203,9 +243,14 @@ mod tests {
 
     #[test]
     fn texts_with_commas_are_recognised() {
-        let said = [(1, "hello, all"), (2, "hello"), (0, "a")].map(|(id, text)| (id, text.into()));
-        let said = VecDeque::from(said);
-        let entries = split("a,hello, all,hello,b,,ab", &said);
+        let said = [(1, "hello, all"), (2, "hello"), (0, "a")];
+        let said = said.map(|(server, text)| Said {
+            server,
+            text: text.into(),
+            from: 0,
+            is_placed: false,
+        });
+        let entries = split("a,hello, all,hello,b,,ab", None, &mut said.into());
         let expected = [
             (Some(0), "a"),
             (Some(1), "hello, all"),

@@ -2,14 +2,15 @@
 
 use crate::agents::shop_server::ShopServers;
 use crate::agents::state::AgentsState;
+use crate::foreign::Said;
 use crate::history::{History, LastFrame};
 use crate::lines::excerpt;
 use crate::link_direction::LinkDirection;
-use crate::message_index::MessageIndex;
+use crate::message_index::{LoggedMessage, MessageIndex};
 use crate::networks::Networks;
 use crate::plan::ActionLog;
 use crate::server::{Server, Status};
-use crate::settings::{Foreign, Settings, Source};
+use crate::settings::{Foreign, Protocol, Settings, Source};
 use chatroom_sim::names::Host;
 use chatroom_sim::plan::Change;
 use chatroom_tls::Role;
@@ -173,10 +174,19 @@ impl Grid {
 
     /// Handles a line of a server's diagnostic output.
     pub(crate) fn handle_log_line(&self, id: usize, level: &str, text: &str) {
-        let text = text.replace(&format!(" server={id}"), "");
+        // A song or a URL may look like this field too.
+        let parts = text.rsplit_once(&format!(" server={id}"));
+        let text = parts.map_or_else(
+            || text.to_owned(),
+            |(before, after)| [before, after].concat(),
+        );
         match level {
             "DEBUG" if text.starts_with("commit ") || text.starts_with("abort ") => {
-                self.deliver(id, None, &text);
+                // A server repeats its last decisions after a restart.
+                let is_known = |row: &LoggedMessage| row.is_at(id) && row.text == text;
+                if !self.texts.borrow().without_sender().any(is_known) {
+                    self.deliver(id, None, &text);
+                }
             }
             "DEBUG" | "TRACE" => {}
             // The picture already shows these events.
@@ -190,11 +200,12 @@ impl Grid {
 
     /// Adds a message to the web UI's copy of a server's message log.
     pub(crate) fn deliver(&self, id: usize, sender: Option<usize>, text: &str) {
+        let is_replaying = self.servers.borrow()[id].is_replaying;
+        // The replays of a running grid begin at different points.
+        let any_order = !self.settings.protocol.is_chat() || (is_replaying && self.is_watched());
         let mut texts = self.texts.borrow_mut();
-        let (text, latency) = texts.log(id, sender, text, self.now());
-        let server = &mut self.servers.borrow_mut()[id];
-        server.log(text.clone());
-        if server.is_replaying {
+        let latency = texts.log(id, (sender, text), any_order, self.now());
+        if is_replaying {
             return;
         }
         let mut recent = self.recent.borrow_mut();
@@ -207,12 +218,13 @@ impl Grid {
         }
     }
 
-    /// Empties the web UI's copy of a server's log, so that it can be refilled from the beginning.
-    pub(crate) fn clear_log(&self, id: usize) {
-        self.servers.borrow_mut()[id].clear_log();
-        self.texts.borrow_mut().begin(id, true);
-        // Only key frames have complete logs.
-        self.last_frame.borrow_mut().begin_again();
+    /// Prepares the web UI's copy of a server's log for a new process of that server.
+    pub(crate) fn begin_log(&self, id: usize) {
+        // Decisions are durable, but a server does not report them all again.
+        if self.settings.protocol != Protocol::Commit {
+            let is_durable = self.settings.protocol != Protocol::Chat;
+            self.texts.borrow_mut().begin(id, is_durable);
+        }
     }
 
     pub(crate) fn status(&self, id: usize) -> Status {
@@ -262,7 +274,6 @@ pub(crate) type Link = (usize, usize, u16);
 #[derive(Debug, Default)]
 pub(crate) struct ForeignLinks {
     pub(crate) relays: RefCell<BTreeMap<Link, Task<()>>>,
-    /// The last messages that the user sent from the web UI, each with the server that it was sent
-    /// to.
-    pub(crate) said: RefCell<VecDeque<(usize, String)>>,
+    /// The last messages that the user sent from the web UI.
+    pub(crate) said: RefCell<VecDeque<Said>>,
 }

@@ -93,19 +93,13 @@ pub(crate) struct LastFrame {
     pub(crate) at: u64,
     pub(crate) servers: Value,
     pub(crate) links: Value,
+    pub(crate) logs: Value,
     pub(crate) delays: Vec<u32>,
     pub(crate) key: Option<Instant>,
     pub(crate) measured: Option<Instant>,
     /// The direction at which the selection of messages begins, so that each direction gets its
     /// turn.
     pub(crate) next_direction: usize,
-}
-
-impl LastFrame {
-    /// Makes the next frame a key frame.
-    pub(crate) fn begin_again(&mut self) {
-        self.key = None;
-    }
 }
 
 #[cfg(test)]

@@ -28,6 +28,7 @@ mod message_index;
 mod networks;
 mod page;
 mod plan;
+mod playlist;
 mod ports;
 mod processes;
 mod query;

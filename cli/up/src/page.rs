@@ -2,11 +2,13 @@
 
 use crate::grid::{Grid, Recent};
 use crate::history::LastFrame;
+use crate::lines::excerpt;
+use crate::message_index::{LoggedMessage, MAX_TEXT};
+use crate::playlist::effect;
 use crate::server::Status;
 use crate::settings::{Protocol, Source};
 use serde_json::{Map, Value, json};
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::Path;
 use std::rc::Rc;
@@ -14,10 +16,9 @@ use std::time::{Duration, Instant};
 
 const BODY: &str = include_str!("page/page.html");
 const STYLE: &str = include_str!("page/page.css");
-const SCRIPTS: [&str; 19] = [
+const SCRIPTS: [&str; 18] = [
     include_str!("page/model.js"),
     include_str!("page/stage.js"),
-    include_str!("page/rows.js"),
     include_str!("page/panels.js"),
     include_str!("page/agents.js"),
     include_str!("page/queries.js"),
@@ -41,10 +42,8 @@ const SCRIPTS: [&str; 19] = [
 const KEY: u32 = 50;
 /// The maximum number of message entries in a frame. Messages beyond it are only counted.
 const MAX_MESSAGES: usize = 80;
-/// The budget of log entries in a frame that is not a key frame. It is divided among the servers,
-/// but each may have at least `ENTRIES_EACH`.
-const ENTRIES: usize = 400;
-const ENTRIES_EACH: usize = 8;
+/// The maximum number of rows in the logs. A grid of more than five servers has fewer.
+pub(crate) const MAX_ROWS: usize = 40;
 /// The interval at which the percentiles of the delivery latency are computed.
 const MEASURE: Duration = Duration::from_secs(1);
 
@@ -130,8 +129,9 @@ impl Grid {
     ///   the direction is blocked, and 4 if it is delayed
     /// - `g`: the link delays, as `[FROM, TO, MILLISECONDS]`
     /// - `m`: the peer messages, as `LinkDirection::take_traffic` returns them
-    /// - `x`: log entries, as `[ID, SENDER, TEXT]`
-    /// - `l`: the tails of the logs, as `[SERVER, LENGTH, IDS]`
+    /// - `x`: the last rows of the logs, as `[ID, MARKS, SENDER, TEXT]`, with a `mark` for each server
+    /// - `l`: the length of each log
+    /// - `u`: `[SERVER, COUNT, TEXTS]` for each stopped server that has unread texts, with the last few
     /// - `e`: the events
     /// - `r`: the numbers of new log entries, deliveries, peer messages and bytes
     /// - `q`: the median, 99th percentile and maximum delivery latency, in microseconds
@@ -150,7 +150,7 @@ impl Grid {
         }
         self.put_state(&mut frame, &mut last, is_key);
         self.put_messages(&mut frame, &mut last, now);
-        self.put_logs(&mut frame, is_key);
+        self.put_logs(&mut frame, &mut last, is_key);
         if self.has_agents() {
             self.put_agents(&mut frame, is_key);
         }
@@ -226,33 +226,44 @@ impl Grid {
         }
     }
 
-    fn put_logs(&self, frame: &mut Map<String, Value>, is_key: bool) {
-        let mut texts: BTreeMap<u64, Value> = BTreeMap::new();
-        let mut logs = Vec::new();
-        let most = (ENTRIES / self.n()).max(ENTRIES_EACH);
-        for (id, server) in self.servers.borrow_mut().iter_mut().enumerate() {
-            let new_entries = std::mem::take(&mut server.new_entries).min(most);
-            let count = if is_key {
-                server.tail.len()
-            } else {
-                new_entries.min(server.tail.len())
-            };
-            if count == 0 && !is_key {
-                continue;
+    fn put_logs(&self, frame: &mut Map<String, Value>, last: &mut LastFrame, is_key: bool) {
+        let texts = self.texts.borrow();
+        let rows = texts.last((5 * MAX_ROWS / self.n()).clamp(10, MAX_ROWS));
+        let rows = rows.into_iter().map(|row| {
+            let marks: String = (0..self.n()).map(|id| self.mark(id, row)).collect();
+            let sender = row.sender.map_or(-1, |sender| sender as i64);
+            json!([row.id, marks, sender, excerpt(&row.text, MAX_TEXT)])
+        });
+        let servers = self.servers.borrow();
+        let unread = servers.iter().map(|server| &server.waiting).enumerate();
+        let unread = unread
+            .filter(|(_, texts)| !texts.is_empty())
+            .map(|(id, texts)| json!([id, texts.len(), texts[texts.len().saturating_sub(3)..]]));
+        let logs = json!([
+            rows.collect::<Value>(),
+            texts.lengths,
+            unread.collect::<Value>()
+        ]);
+        if is_key || logs != last.logs {
+            for (index, name) in ["x", "l", "u"].into_iter().enumerate() {
+                frame.insert(name.into(), logs[index].clone());
             }
-            let entries = server.tail.range(server.tail.len() - count..);
-            let ids = entries.map(|text| {
-                let sender = text.sender.map_or(-1, |sender| sender as i64);
-                let entry = || json!([text.id, sender, &*text.shown]);
-                texts.entry(text.id).or_insert_with(entry);
-                text.id
-            });
-            let ids: Vec<u64> = ids.collect();
-            logs.push(json!([id, server.logged, ids]));
+            last.logs = logs;
         }
-        if !logs.is_empty() {
-            frame.insert("x".into(), Value::Array(texts.into_values().collect()));
-            frame.insert("l".into(), Value::Array(logs));
+    }
+
+    /// Returns `+` if a server has a message, `~` if it got it after a later row, `-` if it lacks
+    /// it, and `?` if that is unknown or, for an aborted transaction, means nothing.
+    fn mark(&self, id: usize, row: &LoggedMessage) -> char {
+        let server = &self.servers.borrow()[id];
+        let is_unknown =
+            server.status == Status::Down || server.is_unrecorded || server.is_replaying;
+        let is_abort = self.settings.protocol == Protocol::Commit && effect(&row.text).is_none();
+        match row.is_at(id) {
+            true if row.late >> id & 1 == 1 => '~',
+            true => '+',
+            false if is_unknown || is_abort => '?',
+            false => '-',
         }
     }
 }

@@ -83,11 +83,10 @@ impl Grid {
             incarnation: server.incarnation + 1,
             child: Some(child),
             commands: Some(commands),
+            is_replaying: self.foreign().is_none(),
             ..Server::default()
         };
-        self.texts
-            .borrow_mut()
-            .begin(id, protocol != Protocol::Chat);
+        self.begin_log(id);
         self.record_action(Change::Start(host(id)));
         self.spawn(read_log(Rc::clone(self), id, server.incarnation, log));
         if self.foreign().is_some() {
@@ -128,6 +127,9 @@ impl Grid {
             server.child = None;
             server.commands = None;
             server.leads = None;
+            for text in server.waiting.drain(..) {
+                self.report(Some(id), "warn", &format!("never read: {text}"));
+            }
             (server.is_killed, server.restarts)
         };
         if self.foreign().is_some() {
@@ -201,6 +203,7 @@ impl Grid {
         }
         self.signal(id, signal)?;
         self.servers.borrow_mut()[id].status = status;
+        self.servers.borrow_mut()[id].waiting.clear();
         self.record_action(change);
         self.report(Some(id), "done", word);
         Ok(())

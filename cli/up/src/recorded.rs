@@ -4,6 +4,8 @@ use crate::decisions::{Decisions, LogEntry};
 use crate::grid::Grid;
 use crate::history::FRAME;
 use crate::lines::Lines;
+use crate::message_index::LoggedMessage;
+use crate::playlist::effect;
 use crate::recorded_event::RecordedEvent;
 use crate::server::{Server, Status};
 use crate::settings::Protocol;
@@ -80,8 +82,7 @@ impl Grid {
                     incarnation,
                     ..Server::default()
                 };
-                let is_kept = !matches!(self.settings.protocol, Protocol::Chat);
-                self.texts.borrow_mut().begin(id, is_kept);
+                self.begin_log(id);
                 self.deliver_all(id, links.decisions.log(id));
                 if incarnation > 1 {
                     self.report(Some(id), "done", "restarted");
@@ -212,6 +213,11 @@ impl Grid {
         if text.starts_with("decided ") {
             return;
         }
+        // A recording has no playlists to ask for, so a copy counts as all commits so far.
+        if text.starts_with("copied a playlist") {
+            let has = |row: &LoggedMessage| row.is_at(id) || effect(&row.text).is_some();
+            self.texts.borrow_mut().revise(id, has);
+        }
         let is_decision = text.starts_with("commit ") || text.starts_with("abort ");
         self.handle_log_line(id, if is_decision { "DEBUG" } else { "INFO" }, text);
     }
@@ -292,7 +298,7 @@ mod tests {
         assert_eq!(frames[0]["s"], json!([[2, 1, null], [2, 1, null]]));
         assert_eq!(frames[2]["m"], json!([[0, 1, "msg", 1, "hi", 1]]));
         assert_eq!(frames[3]["w"], "0100", "1 considers 0 up");
-        assert_eq!(frames[3]["l"][0], json!([1, 1, [0]]));
+        assert_eq!(frames[3]["x"], json!([[0, "-+", 0, "hi"]]));
         assert_eq!(frames[4]["w"], "0320", "both directions are cut");
         assert_eq!(frames[5]["s"][1][0], 0);
         assert_eq!(frames[5]["w"], "0220", "a killed server receives nothing");
@@ -319,13 +325,10 @@ mod tests {
             ),
         ];
         let grid = replay(2, events);
-        let servers = grid.servers.borrow();
-        let logs = servers.iter().map(|server| {
-            let text = server.tail.front().unwrap();
-            (server.logged, text.id, text.sender, &*text.shown)
-        });
-        let one = (1, 0, Some(0), "hi all");
-        assert_eq!(logs.collect::<Vec<_>>(), [one, one]);
+        let frame = grid.history.borrow().get(2).unwrap();
+        let frame: Value = serde_json::from_str(&frame).unwrap();
+        assert_eq!(frame["x"], json!([[0, "++", 0, "hi all"]]));
+        assert_eq!(frame["l"], json!([1, 1]));
     }
 
     #[test]

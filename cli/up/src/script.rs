@@ -9,7 +9,6 @@ use crate::grid::{Grid, MAX_EVENTS};
 use crate::history::FRAME;
 use crate::lines::next_line;
 use crate::server::{Server, Status};
-use crate::settings::Protocol;
 use crate::startup::frames;
 use record::Record;
 use smol::future::yield_now;
@@ -115,8 +114,7 @@ fn set_status(grid: &Grid, id: usize, status: Status) {
             incarnation: servers[id].incarnation + 1,
             ..Server::default()
         };
-        let keeps_log = grid.settings.protocol != Protocol::Chat;
-        grid.texts.borrow_mut().begin(id, keeps_log);
+        grid.begin_log(id);
     }
     servers[id].status = status;
     if status == Status::Down {

@@ -1,13 +1,7 @@
-//! What the web UI knows about one server: its process, its status and the tail of its log.
+//! What the web UI knows about one server: its process and its status.
 
-use crate::message_index::LoggedMessage;
 use smol::channel::Sender;
-use std::collections::VecDeque;
 use std::process::Child;
-
-/// The maximum number of entries of each log in a key frame, an update for the browser that has the
-/// complete state.
-pub(crate) const TAIL: usize = 60;
 
 /// The state of a server. The web UI uses the same numbers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -47,21 +41,17 @@ pub(crate) struct Server {
     pub(crate) lacks_quorum: bool,
     /// Whether a request for its status is pending.
     pub(crate) status_requested: bool,
-    /// The last entries of its log.
-    pub(crate) tail: VecDeque<LoggedMessage>,
-    /// The number of entries in its log.
-    pub(crate) logged: u64,
-    /// The number of entries since the last frame.
-    pub(crate) new_entries: usize,
+    /// The beginnings of the texts that the user has said to it since it was stopped.
+    pub(crate) waiting: Vec<String>,
     /// Whether a request for its log is pending.
     pub(crate) log_requested: bool,
-    /// Whether it is still sending the past chat events that the web UI asked for on connecting.
+    /// Whether the web UI is still reading what its log had when the connection was made.
     pub(crate) is_replaying: bool,
     /// The number of status requests since its last reply. For a third-party server: the poll
     /// intervals for which `question` has been unanswered.
     pub(crate) unanswered: u32,
-    /// For third-party servers: the unanswered poll. `asked` is the last poll, and `answer` the log
-    /// in the last reply to `get` or `get chatLog`.
+    /// For third-party servers: the unanswered poll. `asked` is the last poll. `answer` is the log
+    /// in the last reply to `get` or `get chatLog`, also for our servers.
     pub(crate) question: Option<&'static str>,
     pub(crate) asked: &'static str,
     pub(crate) answer: String,
@@ -93,22 +83,6 @@ impl Server {
             1 => self.leads = Some("1 group".into()),
             count => self.leads = Some(format!("{count} groups")),
         }
-    }
-
-    /// Empties the web UI's copy of the server's log.
-    pub(crate) fn clear_log(&mut self) {
-        self.tail.clear();
-        self.logged = 0;
-        self.new_entries = 0;
-    }
-
-    pub(crate) fn log(&mut self, text: LoggedMessage) {
-        self.tail.push_back(text);
-        if self.tail.len() > TAIL {
-            self.tail.pop_front();
-        }
-        self.logged += 1;
-        self.new_entries += 1;
     }
 }
 

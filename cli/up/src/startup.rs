@@ -13,7 +13,7 @@ use std::cell::{Cell, RefCell};
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 /// How long to wait for a third-party server to accept clients before the next one is started.
 const START: Duration = Duration::from_secs(3);
@@ -65,7 +65,14 @@ impl Grid {
             history: RefCell::default(),
             last_frame: RefCell::default(),
             actions: RefCell::default(),
-            next_message: Cell::new(1),
+            // A running grid ignores the ids that an earlier web UI has used.
+            next_message: Cell::new(match settings.source {
+                Source::Watched(_) => UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as u64,
+                Source::Started(_)
+                | Source::Foreign(_)
+                | Source::Recorded(_)
+                | Source::Script(_) => 1,
+            }),
             is_ending: Cell::new(false),
             links: ForeignLinks::default(),
             agents: RefCell::default(),

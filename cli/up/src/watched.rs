@@ -13,13 +13,12 @@ impl Grid {
     /// the queue of its commands.
     pub(crate) fn handle_connected(&self, id: usize) -> Receiver<String> {
         let (commands, receiver) = bounded(MAX_COMMANDS);
-        let is_chat = self.settings.protocol.is_chat();
         let server = &mut self.servers.borrow_mut()[id];
         *server = Server {
             status: server.status,
             incarnation: server.incarnation + 1,
             commands: Some(commands),
-            is_replaying: is_chat,
+            is_replaying: true,
             ..Server::default()
         };
         self.texts.borrow_mut().begin(id, true);
@@ -58,7 +57,13 @@ impl Grid {
         let server = &mut servers[id];
         server.unanswered = 0;
         match word {
-            "alive" if server.is_replaying => server.is_replaying = false,
+            // A server of the chat with an empty log has most likely restarted.
+            "alive" if server.is_replaying && self.settings.protocol == Protocol::Chat => {
+                if self.texts.borrow().lengths[id] == 0 {
+                    self.texts.borrow_mut().begin(id, false);
+                }
+                return false;
+            }
             "status" => {
                 drop(servers);
                 self.handle_status(id, rest);
@@ -103,9 +108,7 @@ impl Grid {
         let server = &mut self.servers.borrow_mut()[id];
         server.status = Status::Up;
         server.handle_status(fields);
-        if let Some(texts) = field("texts").and_then(|texts| texts.parse().ok()) {
-            server.logged = texts;
-        }
+        server.waiting.clear();
         let applied = field("applied").and_then(|applied| applied.parse().ok());
         if self.settings.protocol == Protocol::Paxos && applied != server.applied {
             server.applied = applied;

@@ -189,13 +189,13 @@ const showAgents = (state) => {
 
 const listenAgents = () => {
   $("traffic").addEventListener("click", () => act(`traffic ${now.composed.f ? "off" : "on"}`));
-  $("ask").addEventListener("submit", async (event) => {
+  $("ask").addEventListener("submit", (event) => {
     event.preventDefault();
     const words = $("ask-words").value, server = Number($("ask-server").value);
     if (!words) return;
     [lastSaid, awaited] = [{ server, words }, { after: Math.max(-1, ...now.composed.requests.keys()) }];
     $("answer").textContent = "";
-    if (await act(`ask ${server} ${$("ask-agent").value} ${words}`) && $("ask-words").value === words) $("ask-words").value = "";
+    sendInput($("ask-words"), `ask ${server} ${$("ask-agent").value}`);
   });
   $("composed").addEventListener("keydown", ({ key }) => key === "Escape" && held && drop(held[1]));
 };

@@ -19,8 +19,9 @@ const openStream = (path, handle, end) => {
 };
 const STATUS = ["down", "starting", "up", "stopped"];
 const HEARD = 1, CUT = 2, SLOW = 4;
-// The maximum number of entries per log, of frames, and of characters in all frames.
-const TAIL = 60, FRAMES = 6000, LENGTH = 16 << 20;
+const MARKS = { "+": "", "~": "reordered", "-": "missing", "?": "unknown" };
+// The maximum number of frames, and of characters in all frames.
+const FRAMES = 6000, LENGTH = 16 << 20;
 
 // Escapes control characters and characters that change the text direction, as `\x1b` or `\u202e`.
 const clean = (text) => text.replace(/[\u0000-\u001f\u007f-\u009f\u200e\u200f\u2028-\u202e\u2066-\u2069\ufff9-\ufffb]/g, (mark) => {
@@ -35,13 +36,12 @@ const colour = (id) => {
   return colours.get(id);
 };
 
-const newState = () => ({ t: 0, servers: [], directions: "", lags: new Map(), logs: [], texts: new Map(), events: [], composed: newComposed() });
+const newState = () => ({ t: 0, servers: [], directions: "", lags: new Map(), rows: [], lengths: [], unread: [], events: [], composed: newComposed() });
 
 const apply = (state, frame) => {
   state.t = frame.t;
   if (frame.s) {
     frame.s.forEach(([status, incarnation, leads, unready, lacksQuorum], id) => {
-      if (state.servers[id]?.incarnation !== incarnation) state.logs[id] = { length: 0, ids: [] };
       state.servers[id] = { status: STATUS[status], incarnation, leads, unready, lacksQuorum };
     });
   }
@@ -51,19 +51,7 @@ const apply = (state, frame) => {
     // All links are drawn again if this is another map.
     if (frame.g.length || state.lags.size) state.lags = new Map(frame.g.map(([from, to, lag]) => [from * state.servers.length + to, lag]));
   }
-  // A key frame has the complete ends of all logs, with their texts, other frames only new entries.
-  if (frame.k) state.texts.clear();
-  for (const [id, sender, text] of frame.x ?? []) if (!state.texts.has(id)) state.texts.set(id, { sender, text: clean(brief(text)), whole: clean(text) });
-  for (const [server, length, ids] of frame.l ?? []) {
-    const log = state.logs[server];
-    log.length = length;
-    if (frame.k) {
-      log.ids = ids;
-      continue;
-    }
-    log.ids.push(...ids);
-    if (log.ids.length > TAIL) log.ids.copyWithin(0, log.ids.length - TAIL).length = TAIL;
-  }
+  if (frame.x) [state.rows, state.lengths, state.unread] = [frame.x, frame.l, frame.u];
   if (frame.e) state.events = state.events.concat(frame.e).slice(-100);
 };
 

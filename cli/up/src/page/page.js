@@ -253,12 +253,12 @@ const listen = () => {
   for (const button of document.querySelectorAll("#actions [data-do]")) button.addEventListener("click", () => actOn(button.dataset.do));
   $("isolate").addEventListener("click", isolate);
   $("heal").addEventListener("click", () => act("heal"));
-  $("speak").addEventListener("submit", async (event) => {
+  $("speak").addEventListener("submit", (event) => {
     event.preventDefault();
     const words = $("words").value, server = $("speaker").value;
     if (!words) return;
     lastSaid = { server: Number(server), words };
-    if (await act(`say ${server} ${words}`) && $("words").value === words) $("words").value = "";
+    sendInput($("words"), `say ${server}`);
   });
   $("speaker").addEventListener("change", () => choose(Number($("speaker").value)));
   $("moment").addEventListener("input", () => seek(Number($("moment").value)));

@@ -14,6 +14,13 @@ const perform = async (line, keepalive = false) => {
   return false;
 };
 
+// Sends the text of an input. The input is emptied at once, so that a second click finds nothing to send.
+const sendInput = async (input, command) => {
+  const words = input.value;
+  input.value = "";
+  if (!await act(`${command} ${words}`)) input.value ||= words;
+};
+
 let fades = 0;
 const showNotice = (text, level = "error") => {
   $("notice").textContent = clean(text);
@@ -50,7 +57,7 @@ const showPanel = (state, selected) => {
     $("links-of").replaceChildren(...rows.map(({ row }) => row));
   }
   const words = [server.status, server.unready && `not ready: ${server.unready}`, server.leads && `leads: ${server.leads}`, about.kind !== "watched" && server.incarnation > 0 && `incarnation ${server.incarnation}`, about.addresses[selected] && `clients at ${about.addresses[selected]}`,
-    about.unrecorded.includes(selected) ? "not recorded, so shown as the others saw it" : `${state.logs[selected].length} log entries`];
+    about.unrecorded.includes(selected) ? "not recorded, so shown as the others saw it" : `${state.lengths[selected]} log entries`];
   const text = words.filter(Boolean).join(" · ");
   if ($("who-state").textContent !== text) $("who-state").textContent = text;
   const can = { kill: server.status !== "down", stop: server.status === "up" || server.status === "starting", continue: server.status === "stopped", restart: true };
@@ -77,6 +84,9 @@ const showPanel = (state, selected) => {
   }
   $("isolate").setAttribute("aria-pressed", String(isIsolated(state, selected)));
   $("isolate").disabled = count === 1;
+  const unread = state.unread.map(([id, all, texts]) =>
+    `Waiting for stopped server ${id}: ${texts.map((words) => `“${clean(words)}”`).join(", ")}${all > texts.length ? ` and ${all - texts.length} more` : ""}`).join(" · ");
+  if ($("unread").textContent !== unread) $("unread").textContent = unread;
 };
 
 let lastEvent = null;
@@ -96,16 +106,17 @@ const badge = (sender, mark = make("i", {}, "")) => {
 
 // Shows an entry in a new element, or in that of an entry which has left the log. On a busy grid,
 // new elements would leave megabytes of garbage each second.
-const entryOf = ({ id, mark }, { sender, text, whole }, isNew, element = make("li", {}, make("i", {}, ""), make("span", { className: "said" }, ""))) => {
+const entryOf = ({ id, mark, sender, text }, isNew, element = make("li", {}, make("i", {}, ""), make("span", { className: "said" }, ""))) => {
   badge(sender, element.firstChild);
-  element.lastChild.firstChild.data = mark === "unknown" ? "" : text;
+  const whole = clean(text);
+  element.lastChild.firstChild.data = mark === "unknown" ? "" : clean(brief(text));
   element.className = mark || (isNew ? "new" : "");
   element.title = mark === "reordered" ? `in a different order: ${whole}` : mark === "missing" ? `missing here: ${whole}` : whole;
   return { id, mark, element };
 };
 
 // Shows the entries of a log, and moves only the elements that are not in their place.
-const showEntries = (state, column, shown) => {
+const showEntries = (column, shown) => {
   const old = column.items, items = new Map();
   // Highlight new entries only if there are few.
   const few = shown.filter(({ id }) => !old.has(id)).length < 5;
@@ -117,7 +128,7 @@ const showEntries = (state, column, shown) => {
   const unused = [...old.values()].map(({ element }) => element);
   for (const entry of shown) {
     if (items.has(entry.id)) continue;
-    items.set(entry.id, entryOf(entry, state.texts.get(entry.id) ?? { sender: -1, text: "…", whole: "…" }, few, unused.shift()));
+    items.set(entry.id, entryOf(entry, few, unused.shift()));
   }
   for (const element of unused) element.remove();
   let next = null;
@@ -138,18 +149,17 @@ const showLogs = (state) => {
     });
     $("columns").replaceChildren(...columns.map(({ column }) => column));
   }
-  const most = Math.min(40, Math.max(10, Math.round(200 / state.servers.length)));
   const pane = $("columns"), follows = pane.scrollTop + pane.clientHeight > pane.scrollHeight - 30;
   // Only visible logs are drawn, which matters for a large grid.
   const width = pane.scrollWidth / columns.length, left = pane.scrollLeft;
   const seen = columns.map((_, id) => id).filter((id) => (id + 1) * width >= left && id * width <= left + pane.clientWidth);
-  alignLogs(state, seen, most).forEach((shown, index) => {
-    const id = seen[index], column = columns[id];
+  seen.forEach((id) => {
+    const column = columns[id], shown = state.rows.map(([row, marks, sender, text]) => ({ id: row, mark: MARKS[marks[id]], sender, text }));
     const key = shown.map((entry) => entry.id + entry.mark).join();
-    column.length.firstChild.data = about.unrecorded.includes(id) ? "not recorded" : state.logs[id].length;
+    column.length.firstChild.data = about.unrecorded.includes(id) ? "not recorded" : state.lengths[id];
     if (key === column.key) return;
     column.key = key;
-    showEntries(state, column, shown);
+    showEntries(column, shown);
   });
   if (follows) pane.scrollTop = pane.scrollHeight;
 };

@@ -197,7 +197,7 @@ const drawStage = (state, now) => {
 const showServers = (state, selected) => {
   showMajority(state);
   state.servers.forEach(({ status, leads, unready }, id) => {
-    const node = nodes[id], length = state.logs[id].length;
+    const node = nodes[id], length = state.lengths[id];
     const name = `${status}${unready ? " unready" : ""}${leads ? " leads" : ""}${id === selected ? " selected" : ""}${node.classList.contains("small") ? " small" : ""}`;
     if (node.className !== name) node.className = name;
     const entries = about.unrecorded.includes(id) ? "" : `${length}`;
