@@ -17,6 +17,8 @@ use chatroom_sim::waiver::Cause;
 
 /// The size allowed for one reply, not counting the log, in bytes.
 const REPLY: u64 = 1024;
+/// The name of the gauge that the lag limit bounds.
+const LAG: &str = "bytes queued for a slow peer";
 /// More than late timers and jitter can delay a heartbeat.
 const HEARTBEAT_DELAY: Duration = Duration::from_millis(50);
 /// A lag limit below this many bytes is small enough for a simulated run to reach.
@@ -457,7 +459,11 @@ impl Judge {
         let log = (machine.log_bytes(), self.log_limit);
         if let Some((name, value, most)) = excess(&gauges, log, &self.limits, self.hosts) {
             let text = format!("server {host} has {value} {name}, more than {most}");
-            return violated(BOUNDS, text, &[context.step]);
+            // One message with a header may be longer than a small lag limit.
+            if name != LAG || value > self.limits.text as u64 + REPLY {
+                return violated(BOUNDS, text, &[context.step]);
+            }
+            self.defer(WIRE_FORMAT, text, &[context.step]);
         }
         for case in full(&gauges, &self.limits) {
             self.sometimes.hit(case);
@@ -488,11 +494,7 @@ fn excess(
             (limits.masters + limits.unidentified) as u64,
         ),
         ("bytes of log", log.0, log.1),
-        (
-            "bytes queued for a slow peer",
-            gauges.lag_bytes,
-            limits.lag as u64,
-        ),
+        (LAG, gauges.lag_bytes, limits.lag as u64),
         (
             "bytes queued for masters",
             gauges.queued_bytes,
