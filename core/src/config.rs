@@ -312,8 +312,8 @@ pub struct Limits {
     /// exceeds the limit. Defaults to 32 MiB, and must be at least `high_water`.
     ///
     /// A peer whose queue exceeds the limit is disconnected, and may reconnect. The limit also
-    /// bounds the broadcasts retained for resending, so a higher value bridges longer outages
-    /// without loss, at the cost of memory.
+    /// bounds what is retained for resending, once for the broadcasts and once for each peer's own
+    /// messages. A higher value bridges longer outages without loss, at the cost of memory.
     pub lag: usize,
     /// How many bytes of replies may be queued for a client before the server stops reading its
     /// requests. Defaults to 256 KiB.
@@ -336,6 +336,7 @@ impl Limits {
     /// Returns the maximum length of a message's body in bytes: [`PEER_TEXT`], or
     /// [`text`](Self::text) if that is more. If a peer sends a longer message, its link is closed.
     #[must_use]
+    #[inline]
     pub fn message(&self) -> usize {
         self.text.max(PEER_TEXT)
     }

@@ -1,5 +1,6 @@
 //! What a protocol can ask of its node: sending, replying, storing and the like.
 
+use crate::batch::{Line, WINDOW};
 use crate::clients::Clients;
 use crate::error_code::ErrorCode;
 use crate::event::NodeEvent;
@@ -27,9 +28,11 @@ pub struct Context<'a, E> {
     pub(crate) mesh: &'a mut Mesh,
     pub(crate) clients: &'a mut Clients,
     pub(crate) volumes: &'a mut Volumes,
+    /// Empty outside a batch.
+    pub(crate) line: Line<'a>,
 }
 
-impl<E> Context<'_, E> {
+impl<'a, E> Context<'a, E> {
     /// Returns the time of the event that the protocol is handling.
     #[must_use]
     pub const fn now(&self) -> Instant {
@@ -130,33 +133,36 @@ impl<E> Context<'_, E> {
     /// split it into two messages. With debug assertions, also if it is not UTF-8: the receiver
     /// would close the link. Newlines and invalid UTF-8 are allowed if the protocol sends [any
     /// bytes](Protocol::BYTES).
+    #[inline(always)]
     pub fn broadcast(&mut self, body: &[u8]) {
-        let frame;
-        let body = if self.mesh.is_line(body) {
-            body
-        } else {
-            frame = self.mesh.frame(body);
-            &frame
-        };
         self.out.counters.broadcasts += 1;
-        self.mesh.broadcast(self.out, body);
+        // A part of a line need not be searched for a newline.
+        if self.line.input_from(body).is_some() {
+            self.mesh.check_body(body);
+            self.mesh.broadcast(self.out, body, self.padded(body));
+        } else {
+            self.mesh.broadcast_any(self.out, body);
+        }
+    }
+
+    /// Returns `text` with the bytes that follow it, if it is a short part of the current line of a
+    /// [batch](crate::Batch). Copying this fixed size is faster than copying `text`.
+    #[inline(always)]
+    #[must_use]
+    pub fn padded(&self, text: &[u8]) -> Option<&'a [u8; WINDOW]> {
+        let window = self.line.input_from(text)?.first_chunk()?;
+        (text.len() <= WINDOW).then_some(window)
     }
 
     /// Sends `body` to one peer, in order with the broadcasts. Does nothing if the peer is down,
-    /// even if [`Protocol::peer_down`] has yet to report that.
+    /// even if [`Protocol::peer_down`] has yet to report that. If the protocol
+    /// [resumes](Protocol::RESUMES) sessions, the message survives a broken link, like a broadcast.
     ///
     /// # Panics
-    /// As [`broadcast`](Self::broadcast), and if the protocol [resumes](Protocol::RESUMES)
-    /// sessions.
+    /// As [`broadcast`](Self::broadcast).
     pub fn send(&mut self, peer: u32, body: &[u8]) {
-        let frame;
-        let body = if self.mesh.is_line(body) {
-            body
-        } else {
-            frame = self.mesh.frame(body);
-            &frame
-        };
-        self.mesh.send(self.out, peer, body);
+        let body = self.mesh.encode(body);
+        self.mesh.send(self.out, peer, &body);
     }
 
     /// Sends `body` to one server once every record [stored](Self::store) so far is durable, in all
@@ -168,10 +174,9 @@ impl<E> Context<'_, E> {
     /// and [`broadcast`](Self::broadcast) overtake held messages. A graceful shutdown waits for
     /// held messages.
     ///
-    /// As with `send`, the message belongs to the current session: it is dropped if the peer is
-    /// down, or goes down while the message is held. Held output counts towards
-    /// [`Limits::high_water`], which pauses clients. If more than [`Limits::lag`] bytes are already
-    /// held for the peer, its link is closed.
+    /// Held output counts towards [`Limits::high_water`], which pauses clients. Unless the protocol
+    /// resumes sessions, the message is dropped if the peer is down, or goes down while the message
+    /// is held, and the link is closed if more than [`Limits::lag`] bytes are already held for it.
     ///
     /// # Messages to this server
     /// `peer` may be this server's own id, which is how a leader counts its own vote or log entry
@@ -185,8 +190,7 @@ impl<E> Context<'_, E> {
     /// server.
     ///
     /// # Panics
-    /// In the same cases as [`send`](Self::send), and immediately, even if the message is held. A
-    /// protocol that resumes sessions may send only to this server.
+    /// In the same cases as [`send`](Self::send), and immediately, even if the message is held.
     pub fn send_when_durable(&mut self, peer: u32, body: &[u8]) {
         match self.barrier() {
             None if peer != self.id() => self.send(peer, body),
@@ -198,8 +202,8 @@ impl<E> Context<'_, E> {
     }
 
     /// Sends `body` to every peer as [`send_when_durable`](Self::send_when_durable) does, but not to
-    /// this server. A protocol that [resumes](Protocol::RESUMES) sessions may call this too: its
-    /// message becomes a [broadcast](Self::broadcast) when it is released.
+    /// this server. If the protocol [resumes](Protocol::RESUMES) sessions, the message becomes a
+    /// [broadcast](Self::broadcast) when it is released.
     ///
     /// # Panics
     /// In the same cases as `broadcast`.

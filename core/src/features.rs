@@ -2,10 +2,10 @@
 //! its handlers, so a handler cannot be written and then silently never called. Since the handlers
 //! are constants, the compiler calls them directly.
 
+use crate::batch::Batch;
 use crate::config::{Config, Limits};
 use crate::context::Context;
 use crate::protocol::Protocol;
-use crate::run::Run;
 use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_machine::{ApiMisuse, Conn, Disconnect, Incoming, Instant, Memory, Rights};
@@ -16,11 +16,12 @@ type Command<'a, P> = <P as Protocol>::Command<'a>;
 /// The value of [`Protocol::RESUMES`]: a session resumes after its link breaks, provided that
 /// neither server has restarted.
 ///
-/// Every [broadcast](Context::broadcast) then arrives exactly once, as long as the sender retains
-/// it ([`Limits::lag`]). The protocol must not use [`Context::send`], and sessions resume only
-/// between servers whose [`Config::incarnation`] is above 0.
+/// Every message then arrives exactly once and in order, whether it was
+/// [broadcast](Context::broadcast) or [sent to one peer](Context::send), as long as the sender
+/// retains it ([`Limits::lag`]). Sessions resume only between servers whose
+/// [`Config::incarnation`] is above 0.
 pub struct Resumes<P: Protocol> {
-    /// Reports that the `count` broadcasts before `peer`'s next message were lost. This happens
+    /// Reports that the `count` messages before `peer`'s next message were lost. This happens
     /// when the link breaks and the peer discards them before it reconnects.
     pub lost: fn(&mut P, &mut Cx<'_, P>, peer: u32, count: u64),
 }
@@ -101,36 +102,14 @@ fn parse_text<'a, P: Protocol>(limits: &Limits, frame: &'a [u8]) -> Result<Comma
     P::parse(limits, text)
 }
 
-type Messages<P> = fn(&mut P, &mut Cx<'_, P>, peer: u32, conn: Conn, &mut Run<'_>);
-type Broadcasts<P> = fn(&mut P, &mut Cx<'_, P>, client: Conn, &mut Run<'_>);
+type HandleBatch<P> = fn(&mut P, Batch<'_, '_, <P as Protocol>::Event>);
 
 /// The value of [`Protocol::FAST_PATHS`]: optimisations that do not change what a protocol does.
 pub struct FastPaths<P: Protocol> {
-    /// Handles messages that arrive together from one peer, as a faster alternative to
-    /// [`Protocol::message`].
-    ///
-    /// Each message consumed from the [`Run`] counts as [kept](crate::Receipt::Kept), and must have
-    /// the same effect as in `message`. The node delivers the remaining messages afterwards.
-    ///
-    /// The node panics if this handler sends to a peer, because sending can close the link in the
-    /// middle of the batch.
-    pub messages: Option<Messages<P>>,
-
-    /// The prefix, such as `"broadcast "`, of a command that [broadcasts](Context::broadcast) the
-    /// rest of its line and has no reply, and a handler for such commands that arrive together, as
-    /// a faster alternative to [`Protocol::command`]. The compiler checks that the prefix has at
-    /// most 16 bytes.
-    ///
-    /// The [`Run`] yields the rest of each line after the prefix, which is at most [`Limits::text`]
-    /// bytes. The node starts a batch only after one such command has been authorized and has
-    /// resulted in a broadcast.
-    ///
-    /// The node broadcasts each message consumed from the run. Apart from that broadcast, the
-    /// handler must have the same effect as handling each command individually. The node handles
-    /// the remaining lines afterwards, so a command that needs a reply must be left in the run.
-    ///
-    /// The node panics if this handler sends to a peer, because that would overtake the batch.
-    pub broadcasts: Option<(&'static str, Broadcasts<P>)>,
+    /// Handles lines that arrive together in one tight loop. All that this function can do with a
+    /// [`Batch`] is [pass it to](Batch::pass_to) the ordinary handlers. It exists so that the loop is
+    /// compiled in the protocol's crate, with that crate's optimisations.
+    pub batch: Option<HandleBatch<P>>,
 
     /// Receives an allocator, such as one for huge pages, for state that grows large: see
     /// [`Node::with_memory`](crate::Node::with_memory).
@@ -140,8 +119,7 @@ pub struct FastPaths<P: Protocol> {
 impl<P: Protocol> FastPaths<P> {
     /// No optimisations.
     pub const NONE: Self = Self {
-        messages: None,
-        broadcasts: None,
+        batch: None,
         use_memory: None,
     };
 }

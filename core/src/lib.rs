@@ -170,10 +170,12 @@ extern crate alloc;
 #[cfg(test)]
 extern crate std;
 
+mod batch;
 mod clients;
 mod config;
 mod context;
 mod counters;
+mod direct;
 mod error_code;
 mod event;
 mod events;
@@ -191,7 +193,6 @@ mod protocol;
 mod refusal;
 mod rng;
 mod rollback;
-mod run;
 mod send_log;
 mod service_event;
 mod services;
@@ -202,6 +203,7 @@ mod volumes;
 mod warning;
 mod wire;
 
+pub use batch::Batch;
 pub use chatroom_machine::*;
 pub use config::*;
 pub use context::Context;
@@ -214,7 +216,6 @@ pub use features::{FailStop, FastPaths, Frames, Greets, Resumes};
 pub use node::{LINKS, MASTERS, Node};
 pub use protocol::{Protocol, Receipt, lacks_majority};
 pub use refusal::Refusal;
-pub use run::Run;
 pub use service_event::ServiceEvent;
 pub use services::{ServiceList, Services};
 pub use warning::Warning;

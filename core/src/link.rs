@@ -36,8 +36,7 @@ pub(crate) enum Stream {
     /// Broadcasts are sent from the link's offset.
     Running,
     /// Broadcasts are held back until the peer has sent a second line, or until this moment.
-    /// `count` broadcasts precede the link's offset.
-    Waiting { until: Instant, count: u64 },
+    Waiting { until: Instant },
 }
 
 /// Whether the session with a peer can be resumed.
@@ -120,6 +119,8 @@ pub(crate) struct Link {
     pub(crate) ack_every: u64,
     /// The send-log offset at which broadcasts began on this link.
     pub(crate) began: u64,
+    /// The end of the peer's [stream](crate::direct) when the session began.
+    pub(crate) start: Position,
     /// If the peer is incompatible, the reason with which the link closes once its queued bytes are
     /// sent.
     pub(crate) refused: Option<CloseReason>,
@@ -163,10 +164,7 @@ impl Link {
             marks: VecDeque::new(),
             offset: 0,
             stream: Stream::Off,
-            received: Position {
-                count: 0,
-                offset: 0,
-            },
+            received: Position::ZERO,
             has_from: false,
             incarnation: 0,
             acknowledged: 0,
@@ -177,6 +175,7 @@ impl Link {
             peer_suspicion: Duration::ZERO,
             ack_every: ACK_EVERY,
             began: 0,
+            start: Position::ZERO,
             refused: None,
             unconfirmed: None,
             progress: now,
@@ -339,7 +338,12 @@ impl Link {
     }
 
     fn queue(&mut self, line: &[&[u8]], log: &SendLog) {
-        let at = if self.is_streaming() { log.end() } else { 0 };
+        self.queue_at(if self.is_streaming() { log.end() } else { 0 }, line);
+    }
+
+    /// Queues a line for when the send log is sent up to `at`, which must not be below the offset
+    /// of a line that is already queued.
+    pub(crate) fn queue_at(&mut self, at: u64, line: &[&[u8]]) {
         let before = self.unicast.len();
         line.iter()
             .for_each(|chunk| self.unicast.extend_from_slice(chunk));

@@ -18,7 +18,9 @@ mod resume;
 mod send;
 mod suspension;
 
+use crate::batch::Prefix;
 use crate::config::{Config, Limits, SETTLED, Times};
+use crate::direct::DirectLog;
 use crate::event::{CloseReason, NodeEvent};
 use crate::frame::Framer;
 use crate::link::{Link, Role, Stream};
@@ -97,6 +99,8 @@ struct Peer {
     /// The send-log offset at which the latest session with a `hello` began. Until a restarted peer
     /// answers with `from`, `retained_from` can be lower, on behalf of its previous incarnation.
     began: u64,
+    /// The messages for this peer alone, if sessions resume.
+    direct: DirectLog,
     /// Whether the peer takes part in rollback detection by announcing its disk version.
     sends_disk_version: bool,
     /// Whether this server sent its `hello` before its new epoch was durable, and so still has to
@@ -128,6 +132,7 @@ impl Peer {
             skips_oversized: false,
             retained_from: None,
             began: 0,
+            direct: DirectLog::EMPTY,
             sends_disk_version: false,
             lacks_epoch: false,
             max_message: None,
@@ -137,6 +142,11 @@ impl Peer {
             redial: None,
             backoff: times.backoff_min,
         }
+    }
+
+    /// Returns whether a message for the peer is neither sent nor retained.
+    const fn is_unreachable(&self) -> bool {
+        self.link.is_none() && self.retained_from.is_none()
     }
 }
 
@@ -186,8 +196,8 @@ pub(crate) struct Mesh {
     retaining: usize,
     /// The number of pending bytes that are for a single link.
     unicast: usize,
-    /// The number of messages to peers that have waited for the disk so far.
-    held_count: u64,
+    /// The number of [direct](crate::direct) messages so far.
+    pub(crate) direct_count: u64,
     /// Changes that the node has yet to handle. Drained before each call from the driver returns.
     reports: VecDeque<Report>,
     /// When the timer for peers that have stopped reading last fired.
@@ -197,7 +207,9 @@ pub(crate) struct Mesh {
     up: usize,
     lagging: usize,
     dialled_up: u32,
+    /// What this server's messages begin with, and the same for batches, unless it is too long.
     prefix: Vec<u8>,
+    padded_prefix: Option<Prefix>,
     ping: Vec<u8>,
     rng: Rng,
     /// Whether the server has left the grid and makes no more links.
@@ -252,12 +264,13 @@ impl Mesh {
             stalls_checked: Instant::ZERO,
             retaining: 0,
             unicast: 0,
-            held_count: 0,
+            direct_count: 0,
             reports: VecDeque::new(),
             lagging: 0,
             up: 0,
             dialled_up: 0,
             prefix: wire::prefix(wire_options.word, config.id),
+            padded_prefix: Prefix::new(&wire::prefix(wire_options.word, config.id)),
             ping: wire::ping(config.id),
             rng: Rng::new(config.seed ^ u64::from(config.id).rotate_left(32)),
             left: false,
@@ -475,6 +488,7 @@ impl Mesh {
         }
         known.latest = number;
         let end = self.log.end();
+        let start = self.stream_end(peer);
         let stream = self.initial_stream(out, peer);
         let greeting = self.greeting(peer);
         if stream != Stream::Running && self.peers[peer as usize].retained_from.is_none() {
@@ -486,6 +500,7 @@ impl Mesh {
                 self.unicast += link.send(out, &[&greeting], &self.log);
             }
             link.identify(peer, out.now, end, stream);
+            link.start = start;
             let suspected_at = link.suspected_at(self.times.suspicion);
             out.timers.set_at_latest(Timer::Silence, suspected_at);
         }
@@ -745,10 +760,11 @@ impl Mesh {
         }
     }
 
-    /// Returns whether bytes are queued for a peer, including broadcasts that wait for its `hello`.
+    /// Returns whether bytes are queued for a peer, including messages that wait for its `hello`.
     pub(crate) fn has_queued(&self) -> bool {
-        let end = self.log.end();
-        let mut links = self.links();
-        links.any(|link| link.sending || link.peer().is_some() && link.offset < end)
+        self.links().any(|link| {
+            let waits = |peer| !link.is_streaming() && link.start != self.stream_end(peer);
+            link.sending || link.peer().is_some_and(waits)
+        })
     }
 }

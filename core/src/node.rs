@@ -121,14 +121,6 @@ impl<P: Protocol> Node<P> {
                 "servers would refuse each other"
             )
         };
-        const {
-            if let Some((prefix, _)) = P::FAST_PATHS.broadcasts {
-                assert!(
-                    prefix.len() <= 16,
-                    "the prefix of a broadcast command may have at most 16 bytes"
-                );
-            }
-        };
         Self::check(&config)?;
         let wire_options = WireOptions {
             word: P::WORD,

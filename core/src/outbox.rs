@@ -3,7 +3,7 @@
 //!
 //! The layer that owns a connection bounds the output held for that connection, and this module
 //! bounds the messages that a server sends to itself. Output for closed connections is removed
-//! lazily, so the queue can grow to twice the sum of these bounds. Events, and broadcasts for
+//! lazily, so the queue can grow to twice the sum of these bounds. Events, and messages for
 //! sessions that resume, are never dropped: like the records that they wait for, they pause clients.
 
 use crate::slots::Slots;
@@ -20,6 +20,8 @@ const OVERHEAD: usize = 128;
 pub(crate) enum Receiver {
     /// A peer, as long as its session on this link lasts.
     Peer(u32, Conn),
+    /// One peer of a protocol whose sessions resume.
+    Stream(u32),
     /// All peers of a protocol whose sessions resume.
     All,
     Client(Conn),
@@ -76,7 +78,7 @@ impl Outbox {
         if self.size > self.purge_above {
             self.retain(|receiver| match receiver {
                 Receiver::Peer(_, conn) | Receiver::Client(conn) => slots.owner(conn).is_ok(),
-                Receiver::All | Receiver::Own | Receiver::Log => true,
+                Receiver::Stream(_) | Receiver::All | Receiver::Own | Receiver::Log => true,
             });
         }
     }

@@ -425,7 +425,7 @@ pub trait Protocol: Sized {
 
     // Optional features
 
-    /// Makes broadcasts survive a broken link.
+    /// Makes messages survive a broken link.
     const RESUMES: Option<Resumes<Self>> = None;
 
     /// Turns a stall of the process or its disk into a failure.

@@ -2,6 +2,7 @@
 //! reads the log at its own offset. A block is freed once every link has passed it and it is not
 //! retained for resending.
 
+use crate::batch::{Prefix, WINDOW};
 use crate::config::ACK_EVERY;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -45,27 +46,30 @@ impl SendLog {
     }
 
     /// Appends a line: the prefix, the body and a newline.
-    #[inline]
     pub(crate) fn append_line(&mut self, prefix: &[u8], body: &[u8]) {
-        let length = prefix.len() + body.len() + 1;
-        if self.blocks.is_empty() {
-            // The first block grows as needed, because most idle servers send little.
-            self.blocks.push_back(Vec::with_capacity(length.min(BLOCK)));
+        for chunk in [prefix, body, b"\n"] {
+            self.append(chunk);
         }
-        match self.blocks.back_mut() {
-            // The usual case: it fits into the last block.
-            Some(block) if block.len() + length <= BLOCK => {
-                block.extend_from_slice(prefix);
-                block.extend_from_slice(body);
-                block.push(b'\n');
-                self.end += length as u64;
-            }
-            _ => {
-                for chunk in [prefix, body, b"\n"] {
-                    self.append(chunk);
-                }
-            }
-        }
+    }
+
+    /// Appends a line whose body is the first `length` bytes of `padded`, and returns true, if that
+    /// needs no new block.
+    #[inline(always)]
+    pub(crate) fn append_short(
+        &mut self,
+        prefix: &Prefix,
+        padded: &[u8; WINDOW],
+        length: usize,
+    ) -> bool {
+        let has_room = |block: &&mut Vec<u8>| block.len() + 2 * WINDOW <= BLOCK;
+        let Some(block) = self.blocks.back_mut().filter(has_room) else {
+            return false;
+        };
+        let before = block.len();
+        prefix.append_with(padded, length, block);
+        block.push(b'\n');
+        self.end += (block.len() - before) as u64;
+        true
     }
 
     pub(crate) fn append(&mut self, mut bytes: &[u8]) {

@@ -66,13 +66,20 @@ pub(crate) struct PeerLimits {
     pub(crate) suspicion: Duration,
 }
 
-/// A position among the broadcasts of one incarnation.
+/// A position among the messages that one incarnation sends to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Position {
-    /// The number of broadcasts before it.
+    /// The number of messages before it.
     pub(crate) count: u64,
     /// The length of their lines in bytes.
     pub(crate) offset: u64,
+}
+
+impl Position {
+    pub(crate) const ZERO: Self = Self {
+        count: 0,
+        offset: 0,
+    };
 }
 
 /// The largest valid broadcast offset: more bytes than any server will ever broadcast.

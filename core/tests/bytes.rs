@@ -3,7 +3,7 @@
 
 use chatroom_core::{
     CloseReason, Config, Context, FastPaths, Frames, LINKS, Limits, MASTERS, NoEvent, Node,
-    Protocol, Receipt, Resumes, Run,
+    Protocol, Receipt, Resumes,
 };
 use chatroom_machine::{
     Action, Checked, Checks, Conn, Dialled, Disconnect, Duration, Incoming, Instant, Machine,
@@ -12,19 +12,10 @@ use chatroom_machine::{
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-/// Broadcasts each frame of a client and confirms it. Keeps what it receives, and how much of that
-/// came in runs.
+/// Broadcasts each frame of a client and confirms it, or sends it to server 1 if its length is even.
+/// Keeps what it receives.
 #[derive(Clone, Debug, Hash)]
-struct Relay(Vec<Vec<u8>>, usize);
-
-impl Relay {
-    fn messages(&mut self, _: &mut Context<'_, NoEvent>, _: u32, _: Conn, run: &mut Run<'_>) {
-        for body in run.take(3) {
-            self.0.push(body.to_vec());
-            self.1 += 1;
-        }
-    }
-}
+struct Relay(Vec<Vec<u8>>);
 
 impl Protocol for Relay {
     const WORD: &'static str = "relay";
@@ -37,7 +28,7 @@ impl Protocol for Relay {
         ..Frames::TEXT
     });
     const FAST_PATHS: FastPaths<Self> = FastPaths {
-        messages: Some(Self::messages),
+        batch: Some(|relay, batch| batch.pass_to(relay)),
         ..FastPaths::NONE
     };
     type Event = NoEvent;
@@ -45,7 +36,7 @@ impl Protocol for Relay {
     type Command<'a> = &'a [u8];
 
     fn new(_: &Config) -> Self {
-        Self(Vec::new(), 0)
+        Self(Vec::new())
     }
 
     fn longest_command(_: &Limits) -> usize {
@@ -68,7 +59,10 @@ impl Protocol for Relay {
     }
 
     fn command(&mut self, cx: &mut Context<'_, NoEvent>, client: Conn, body: &[u8]) {
-        cx.broadcast(body);
+        match body.len() % 2 {
+            0 => cx.send(1, body),
+            _ => cx.broadcast(body),
+        }
         cx.reply(client, b"ok\n");
         if body == b"urgent" {
             cx.reply_first();
@@ -226,7 +220,7 @@ fn receive(server: &mut Server, conn: Conn, bytes: &[u8]) -> Vec<Conn> {
 }
 
 #[test]
-fn run_is_taken_in_part_and_ends_at_a_frame() {
+fn batch_ends_at_a_frame() {
     let (mut server, link, _) = linked();
     let mut bodies: Vec<_> = (0..6).map(|at| format!("the text number {at}")).collect();
     let lines: String = bodies
@@ -237,9 +231,9 @@ fn run_is_taken_in_part_and_ends_at_a_frame() {
     let input = lines + "relay 1 \n25-relay 1 inside a frame\n!\n";
     bodies.push("relay 1 inside a frame\n!".into());
     receive(&mut server, link, input.as_bytes());
-    let Relay(received, in_runs) = server.machine().protocol();
+    let Relay(received) = server.machine().protocol();
     assert!(received.iter().eq(bodies.iter().map(String::as_bytes)));
-    assert_eq!((*in_runs, server.machine().counters().deliveries), (4, 7));
+    assert_eq!(server.machine().counters().deliveries, 7);
 }
 
 #[test]

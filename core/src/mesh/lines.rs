@@ -3,10 +3,10 @@
 //! A message body that contains newlines is sent as a frame after the message's line.
 
 use super::{Mesh, Message, Report};
+use crate::batch::{Messages, Prefix};
 use crate::event::{CloseReason, NodeEvent};
 use crate::link::{NO_LINE, Resumes, Role};
 use crate::outputs::Outputs;
-use crate::run::Run;
 use crate::wire::{self, Line};
 use chatroom_machine::Conn;
 
@@ -28,19 +28,15 @@ impl Mesh {
             && body.len() <= self.limits.message()
             && is_clean()
         {
-            link.received.count += 1;
-            link.received.offset += line.len() as u64 + 1;
-            if link.received.offset >= link.ack_at {
-                self.acknowledge(out, conn);
-            }
+            self.receive(out, conn, line.len() + 1);
             return Ok(Some((peer, body)));
         }
         self.handle_other_line(out, conn, line)
     }
 
-    /// Returns the sender and the batch of ordinary messages at the start of `bytes`. The batch
-    /// stops before the message that makes an acknowledgement due.
-    pub(crate) fn run<'a>(&self, conn: Conn, bytes: &'a [u8]) -> Option<(u32, Run<'a>)> {
+    /// Returns the batch of ordinary messages at the start of `bytes`. It stops before the message
+    /// that makes an acknowledgement due.
+    pub(crate) fn batch<'a>(&self, conn: Conn, bytes: &'a [u8]) -> Option<Messages<'a>> {
         let link = self.links[conn.slot()].as_ref()?;
         let Role::Peer(peer) = link.role else {
             return None;
@@ -49,19 +45,30 @@ impl Mesh {
             return None;
         }
         let before_ack = link.ack_at.checked_sub(link.received.offset + 1)?;
-        let bytes = &bytes[..before_ack.min(bytes.len() as u64) as usize];
-        Some((
+        Some(Messages {
             peer,
-            Run::new(bytes, &link.expected_prefix, self.limits.message())?,
-        ))
+            conn,
+            prefix: Prefix::new(&link.expected_prefix)?,
+            longest: self.limits.message(),
+            rest: &bytes[..before_ack.min(bytes.len() as u64) as usize],
+            fault: None,
+        })
     }
 
-    /// Records that `count` messages of a [run](Self::run) were taken, in lines of `length` bytes
-    /// in all.
-    pub(crate) fn record_run(&mut self, conn: Conn, count: u64, length: usize) {
-        if let Some(link) = self.links[conn.slot()].as_mut() {
-            link.received.count += count;
+    /// Counts a message that took `length` bytes on the link. Returns whether an acknowledgement is
+    /// due.
+    #[inline]
+    pub(crate) fn count_received(&mut self, conn: Conn, length: usize) -> bool {
+        self.links[conn.slot()].as_mut().is_some_and(|link| {
+            link.received.count += 1;
             link.received.offset += length as u64;
+            link.received.offset >= link.ack_at
+        })
+    }
+
+    fn receive(&mut self, out: &mut Outputs, conn: Conn, length: usize) {
+        if self.count_received(conn, length) {
+            self.acknowledge(out, conn);
         }
     }
 
@@ -75,7 +82,7 @@ impl Mesh {
         let Some(link) = self.links[conn.slot()].as_mut() else {
             return Ok(None);
         };
-        let length = line.len() as u64 + 1;
+        let length = line.len() + 1;
         if link.refused.is_some() {
             return Ok(None);
         }
@@ -144,13 +151,7 @@ impl Mesh {
             return Ok(None);
         };
         self.check_length(body.len())?;
-        if let Some(link) = self.links[conn.slot()].as_mut() {
-            link.received.count += 1;
-            link.received.offset += length;
-            if link.received.offset >= link.ack_at {
-                self.acknowledge(out, conn);
-            }
-        }
+        self.receive(out, conn, length);
         Ok(Some((sender, body.as_bytes())))
     }
 
@@ -162,21 +163,15 @@ impl Mesh {
         frame: &'a [u8],
     ) -> Result<Option<Message<'a>>, CloseReason> {
         let link = self.links[conn.slot()].as_ref();
-        let Some(peer) = link.and_then(|link| link.peer()) else {
+        let Some((peer, link)) = link.and_then(|link| Some((link.peer()?, link))) else {
             return Ok(None);
         };
         let Some((b'\n', body @ [_, ..])) = frame.split_last() else {
             return Err(CloseReason::Malformed);
         };
         self.check_length(body.len())?;
-        if let Some(link) = self.links[conn.slot()].as_mut() {
-            let before = link.expected_prefix.len() + wire::frame_start(body.len()).len();
-            link.received.count += 1;
-            link.received.offset += (before + frame.len()) as u64;
-            if link.received.offset >= link.ack_at {
-                self.acknowledge(out, conn);
-            }
-        }
+        let before = link.expected_prefix.len() + wire::frame_start(body.len()).len();
+        self.receive(out, conn, before + frame.len());
         Ok(Some((peer, body)))
     }
 

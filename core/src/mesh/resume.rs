@@ -8,6 +8,8 @@
 //! `hello` states what it has received, and the sender's `from` states where the broadcasts
 //! continue. If the sender has already discarded the broadcasts at the receiver's position, it
 //! continues from a later position, and the difference tells the receiver how many were lost.
+//!
+//! Messages to one peer [count like broadcasts](crate::direct).
 
 use super::{Mesh, Report};
 use crate::config::{HELLO_TIMEOUT, LATE_HELLO_TIMEOUT};
@@ -195,24 +197,27 @@ impl Mesh {
         link.resumes = Resumes::Yes;
         link.expected_prefix = wire::prefix(self.word, peer);
         let began = link.began;
-        let stream = link.stream;
+        let Position { count, offset } = link.start;
+        let is_retained = |at: &Position| {
+            let in_log = known.direct.log_offset(at.offset);
+            at.offset <= offset && in_log.is_some_and(|at| (oldest..=began).contains(&at))
+        };
         let resume_at = hello
             .resume_at
-            .filter(|(of, at)| *of == self.incarnation && (oldest..=began).contains(&at.offset));
-        match (stream, resume_at) {
-            (Stream::Waiting { count, .. }, resume_at) => {
-                let offset = began;
+            .filter(|(of, at)| *of == self.incarnation && is_retained(at));
+        match (link.stream, resume_at) {
+            (Stream::Waiting { .. }, resume_at) => {
                 let at = resume_at.map_or(Position { count, offset }, |(_, at)| at);
-                self.begin_stream(out, conn, at);
+                let from = self.begin_stream(out, conn, peer, at);
                 // Broadcasts that the previous incarnation (one run of a server) lacks are retained
                 // until the new one has answered.
-                self.retain_from(peer, Some(kept.unwrap_or(at.offset).min(at.offset)));
-                self.peers[peer as usize].began = at.offset;
+                self.retain_from(peer, Some(kept.unwrap_or(from).min(from)));
+                self.peers[peer as usize].began = from;
                 self.trim();
             }
-            // Broadcasts were sent before the `hello`, from a later offset than the peer needs:
-            // start over.
-            (_, Some((_, at))) if at.offset < began => return Err(CloseReason::NoGreeting),
+            // Messages were sent before the `hello`, from a later offset than the peer needs: start
+            // over.
+            (_, Some((_, at))) if at.offset < offset => return Err(CloseReason::NoGreeting),
             (_, _) => {}
         }
         Ok(())
@@ -233,9 +238,9 @@ impl Mesh {
         };
         link.resumes = Resumes::No;
         link.expected_prefix = wire::prefix(self.word, peer);
-        let offset = link.offset;
-        if let Stream::Waiting { count, .. } = link.stream {
-            self.begin_stream(out, conn, Position { count, offset });
+        if let Stream::Waiting { .. } = link.stream {
+            let start = link.start;
+            self.begin_stream(out, conn, peer, start);
         }
         self.trim();
     }
@@ -260,28 +265,32 @@ impl Mesh {
             out.now + self.times.patience(HELLO_TIMEOUT)
         };
         out.timers.set_at_latest(Timer::Hello, until);
-        let count = self.count;
-        Stream::Waiting { until, count }
+        Stream::Waiting { until }
     }
 
-    /// Starts to send broadcasts on a link, from `at`.
-    fn begin_stream(&mut self, out: &mut Outputs, conn: Conn, at: Position) {
-        let Some(link) = self.links[conn.slot()].as_mut() else {
-            return;
-        };
+    /// Starts to send a peer's stream from `at`. Returns the offset of that in the send log.
+    fn begin_stream(&mut self, out: &mut Outputs, conn: Conn, peer: u32, at: Position) -> u64 {
+        let link = self.links[conn.slot()].as_mut().expect("it is waiting");
+        let direct = &self.peers[peer as usize].direct;
+        let from = direct.log_offset(at.offset).expect("it is retained");
         let mut line = Vec::new();
         wire::push_from(&mut line, at);
         self.unicast += link.send(out, &[&line], &self.log);
+        for line in direct.lines_from(at.offset) {
+            link.queue_at(line.log_offset, &[&line.bytes]);
+            self.unicast += line.bytes.len();
+        }
         let end = self.log.end();
         self.lagging -= usize::from(link.offset < end);
         if self.lagging == 0 {
             self.slowest = end;
         }
-        self.lagging += usize::from(at.offset < end);
-        self.slowest = self.slowest.min(at.offset);
-        link.offset = at.offset;
-        link.began = at.offset;
+        self.lagging += usize::from(from < end);
+        self.slowest = self.slowest.min(from);
+        link.offset = from;
+        link.began = from;
         link.stream = Stream::Running;
+        from
     }
 
     /// Starts to send broadcasts to peers that sent no second line in time. The broadcasts are
@@ -289,13 +298,11 @@ impl Mesh {
     pub(super) fn handle_hello_timeout(&mut self, out: &mut Outputs) {
         for slot in self.link_slots.clone() {
             if let Some(link) = &self.links[slot]
-                && link.peer().is_some()
-                && let Stream::Waiting { until, count } = link.stream
+                && let Some(peer) = link.peer()
+                && let Stream::Waiting { until } = link.stream
             {
-                let conn = link.conn;
-                let offset = link.offset;
                 if until <= out.now {
-                    self.begin_stream(out, conn, Position { count, offset });
+                    self.begin_stream(out, link.conn, peer, link.start);
                 } else {
                     out.timers.set_at_latest(Timer::Hello, until);
                 }
@@ -379,13 +386,18 @@ impl Mesh {
         let Some(link) = self.links[conn.slot()].as_ref() else {
             return Ok(());
         };
-        if offset > link.offset {
+        let direct = &mut self.peers[peer as usize].direct;
+        let Some(in_log) = direct.log_offset(offset) else {
+            return Ok(());
+        };
+        if in_log > link.offset {
             return Err(CloseReason::Malformed);
         }
+        direct.discard_before(offset);
         let kept = self.peers[peer as usize].retained_from;
-        if kept.is_some_and(|kept| kept < offset) {
-            self.retain_from(peer, Some(offset));
-            if offset == self.log.end() || self.log.retained() >= BLOCK as u64 {
+        if kept.is_some_and(|kept| kept < in_log) {
+            self.retain_from(peer, Some(in_log));
+            if in_log == self.log.end() || self.log.retained() >= BLOCK as u64 {
                 self.trim();
             }
         }
@@ -402,7 +414,6 @@ impl Mesh {
 
     /// Stops retaining broadcasts for peers whose unacknowledged ones exceed the lag limit. A peer
     /// that lacks them loses them if its link breaks, or when it comes back.
-    #[inline]
     pub(super) fn drop_excess_retained(&mut self) {
         let lag = self.limits.lag as u64;
         if self.retaining == 0 || self.log.retained() <= lag {

@@ -10,15 +10,15 @@
 //! stopped server. With a receive buffer of 200 kB, such a peer is still dropped.
 
 use super::Mesh;
+use crate::batch::WINDOW;
 use crate::counters::Session;
 use crate::event::CloseReason;
+use crate::link::Resumes;
 use crate::outbox::{self, Receiver};
 use crate::outputs::Outputs;
-use crate::run::Run;
-use crate::send_log::BLOCK;
 use crate::volumes::Barrier;
-use crate::wire;
-use alloc::vec::Vec;
+use crate::wire::{self, Position};
+use alloc::borrow::Cow;
 use chatroom_machine::Instant;
 use chatroom_machine::{ApiMisuse, Conn};
 use memchr::memchr;
@@ -26,56 +26,20 @@ use memchr::memchr;
 impl Mesh {
     /// Sends `body` to every peer that is up. If sessions resume, it is also retained for peers
     /// whose link broke.
-    #[inline]
-    pub(crate) fn broadcast(&mut self, out: &mut Outputs, body: &[u8]) {
+    ///
+    /// `body` is [encoded](Self::encode), and `padded` as in [`Context`](crate::Context::padded).
+    #[inline(always)]
+    pub(crate) fn broadcast(
+        &mut self,
+        out: &mut Outputs,
+        body: &[u8],
+        padded: Option<&[u8; WINDOW]>,
+    ) {
         if out.dropped.is_some() {
             self.drop_broadcast(out, body);
         }
         let length = self.prefix.len() + body.len() + 1;
-        self.broadcast_with(out, 1, length, |mesh| {
-            mesh.log.append_line(&mesh.prefix, body)
-        });
-    }
-
-    /// Notes the peers that will never get a broadcast.
-    #[cold]
-    fn drop_broadcast(&self, out: &mut Outputs, body: &[u8]) {
-        for (id, peer) in (0..).zip(&self.peers) {
-            if id != self.id && peer.link.is_none() && peer.retained_from.is_none() {
-                out.drop_message(id, &self.prefix, body);
-            }
-        }
-    }
-
-    /// Returns the batch of a client's lines at the start of `bytes` that are `command` and a
-    /// message of at most `longest` bytes. It stops before a peer may exceed the lag limit.
-    pub(crate) fn client_run<'a>(
-        &self,
-        bytes: &'a [u8],
-        command: &str,
-        longest: usize,
-    ) -> Option<Run<'a>> {
-        // One block at a time stays in the processor's cache until it is appended.
-        let bytes = &bytes[..bytes.len().min(self.room(self.limits.lag)).min(BLOCK)];
-        Run::new(bytes, command.as_bytes(), longest)?.relaying(&self.prefix)
-    }
-
-    /// Broadcasts the messages that were taken from a [client's run](Self::client_run).
-    pub(crate) fn broadcast_run(&mut self, out: &mut Outputs, run: &Run<'_>) {
-        let lines = run.relayed();
-        self.broadcast_with(out, run.taken(), lines.len(), |mesh| mesh.log.append(lines));
-    }
-
-    /// Broadcasts `count` messages, whose lines of `length` bytes in all `append` adds to the log.
-    #[inline]
-    fn broadcast_with(
-        &mut self,
-        out: &mut Outputs,
-        count: u64,
-        length: usize,
-        append: impl FnOnce(&mut Self),
-    ) {
-        self.count += count;
+        self.count += 1;
         if self.up == 0 && self.retaining == 0 {
             return self.log.skip(length);
         }
@@ -83,25 +47,56 @@ impl Mesh {
         if self.lagging == 0 {
             self.slowest = start;
         }
-        append(self);
-        if self.lagging != self.up {
-            self.lagging = self.up;
-            for &slot in &self.link_slots {
-                let Some(link) = &mut self.links[slot] else {
-                    continue;
-                };
-                if link.is_streaming() && link.offset == start {
-                    link.wake(out);
-                }
-            }
+        let short = self.padded_prefix.as_ref().zip(padded);
+        if !short.is_some_and(|(prefix, padded)| self.log.append_short(prefix, padded, body.len()))
+        {
+            self.log.append_line(&self.prefix, body);
         }
-        self.drop_slow_peers(out, None, length as u64);
-        self.drop_excess_retained();
+        if self.lagging != self.up {
+            self.wake_streams(out, start);
+        }
+        // No peer lags by more than what is retained.
+        if self.log.retained() + self.unicast as u64 > self.limits.lag as u64 {
+            self.drop_slow_peers(out, None, length as u64);
+            self.drop_excess_retained();
+        }
     }
 
-    /// Sends `body` to one peer, if it is up.
+    /// Encodes and broadcasts `body`.
+    pub(crate) fn broadcast_any(&mut self, out: &mut Outputs, body: &[u8]) {
+        let body = self.encode(body);
+        self.broadcast(out, &body, None);
+    }
+
+    /// Wakes the links that had sent everything before the broadcast at `start`.
+    fn wake_streams(&mut self, out: &mut Outputs, start: u64) {
+        self.lagging = self.up;
+        for &slot in &self.link_slots {
+            let Some(link) = &mut self.links[slot] else {
+                continue;
+            };
+            if link.is_streaming() && link.offset == start {
+                link.wake(out);
+            }
+        }
+    }
+
+    /// Notes the peers that will never get a broadcast.
+    #[cold]
+    fn drop_broadcast(&self, out: &mut Outputs, body: &[u8]) {
+        for (id, peer) in (0..).zip(&self.peers) {
+            if id != self.id && peer.is_unreachable() {
+                out.drop_message(id, &self.prefix, body);
+            }
+        }
+    }
+
+    /// Sends `body` to one peer, if it is up. If sessions resume, it is also retained.
     pub(crate) fn send(&mut self, out: &mut Outputs, peer: u32, body: &[u8]) {
-        let link = self.unicast_link(peer);
+        if self.resumes && !self.retain_direct(out, peer, body) {
+            return;
+        }
+        let link = self.peers.get(peer as usize).and_then(|peer| peer.link);
         let Some(link) = link.and_then(|conn| self.links[conn.slot()].as_mut()) else {
             return out.drop_message(peer, &self.prefix, body);
         };
@@ -110,16 +105,45 @@ impl Mesh {
         self.drop_slow_peers(out, Some(peer), length as u64);
     }
 
-    /// Returns the link for a message to one peer, if it is up.
-    fn unicast_link(&self, peer: u32) -> Option<Conn> {
-        assert!(!self.resumes, "a message to one peer cannot be sent again");
-        self.peers.get(peer as usize)?.link
+    /// Adds a message to one peer's stream. Returns false if it has to wait there until the stream
+    /// begins or resumes.
+    fn retain_direct(&mut self, out: &mut Outputs, peer: u32, body: &[u8]) -> bool {
+        let Some(known) = self.peers.get_mut(peer as usize) else {
+            return true;
+        };
+        self.direct_count += 1;
+        // The newest line is kept even if it alone exceeds the limit.
+        known.direct.shrink_to(self.limits.lag);
+        let line = [&self.prefix, body, b"\n"].concat();
+        known.direct.push(self.log.end(), line);
+        let link = known.link.and_then(|conn| self.links[conn.slot()].as_ref());
+        if known.is_unreachable() || link.is_some_and(|link| link.resumes == Resumes::No) {
+            known.direct.shrink_to(0);
+            return true;
+        }
+        let Some(link) = link else {
+            return false;
+        };
+        let is_streaming = link.is_streaming();
+        if !is_streaming && known.direct.log_offset(link.start.offset).is_none() {
+            self.end(out, link.conn, CloseReason::FellBehind, false);
+        }
+        is_streaming
+    }
+
+    /// Returns the position after all messages so far for `peer`.
+    pub(super) fn stream_end(&self, peer: u32) -> Position {
+        self.peers[peer as usize].direct.stream_end(Position {
+            count: self.count,
+            offset: self.log.end(),
+        })
     }
 
     /// Holds a message for the current session with `peer`, or for this server itself, until
-    /// `barrier` is passed and all output that was held before is released.
+    /// `barrier` is passed and all output that was held before is released. If sessions resume, the
+    /// message outlasts the session.
     pub(crate) fn hold(&mut self, out: &mut Outputs, peer: u32, barrier: Barrier, body: &[u8]) {
-        let frame = (!self.is_line(body)).then(|| self.frame(body));
+        let encoded = self.encode(body);
         if peer == self.id {
             if out.outbox.own() > self.limits.lag {
                 out.counters.missed += 1;
@@ -128,12 +152,14 @@ impl Mesh {
             }
             return;
         }
-        let body = frame.as_deref().unwrap_or(body);
-        let link = self.unicast_link(peer);
+        let body = &*encoded;
+        if self.resumes {
+            return out.hold(barrier, Receiver::Stream(peer), body);
+        }
+        let link = self.peers.get(peer as usize).and_then(|peer| peer.link);
         let Some(link) = link.and_then(|conn| self.links[conn.slot()].as_mut()) else {
             return out.drop_message(peer, &self.prefix, body);
         };
-        self.held_count += 1;
         let conn = link.conn;
         if link.held > self.limits.lag {
             // Dropping only this message would leave a gap in the session.
@@ -147,13 +173,7 @@ impl Mesh {
     /// broadcast when it is released.
     pub(crate) fn hold_for_all(&mut self, out: &mut Outputs, barrier: &Barrier, body: &[u8]) {
         if self.resumes {
-            let frame = (!self.is_line(body)).then(|| self.frame(body));
-            self.held_count += 1;
-            return out.hold(
-                barrier.clone(),
-                Receiver::All,
-                frame.as_deref().unwrap_or(body),
-            );
+            return out.hold(barrier.clone(), Receiver::All, &self.encode(body));
         }
         let own = self.id;
         for peer in (0..self.servers()).filter(|peer| *peer != own) {
@@ -177,7 +197,6 @@ impl Mesh {
     /// `last` is the size in bytes of the message just queued. If it alone exceeds the limit, it is
     /// not counted, because it may come from a server with a higher limit. After a unicast, only
     /// the `receiver` is checked, since other peers may still be reading such an oversized message.
-    #[inline]
     fn drop_slow_peers(&mut self, out: &mut Outputs, receiver: Option<u32>, last: u64) {
         let lag = self.limits.lag as u64;
         if self.max_queued() > lag {
@@ -192,11 +211,6 @@ impl Mesh {
                 lags.then_some(CloseReason::FellBehind)
             });
         }
-    }
-
-    /// Returns a value that changes whenever something is queued for peers.
-    pub(crate) const fn output_mark(&self) -> (u64, usize, u64) {
-        (self.log.end(), self.unicast, self.held_count)
     }
 
     /// Returns the number of bytes queued or held for a peer.
@@ -239,13 +253,13 @@ impl Mesh {
         self.log.retained()
     }
 
-    /// Checks that a peer would accept a body. Returns whether it can be sent as a line.
+    /// Checks that a peer would accept a body.
     ///
     /// # Panics
     /// If the body is empty or too long. With debug assertions, also if it is not UTF-8, unless the
     /// protocol sends any bytes.
     #[inline]
-    pub(crate) fn is_line(&self, body: &[u8]) -> bool {
+    pub(crate) fn check_body(&self, body: &[u8]) {
         let most = self.limits.message();
         assert!(
             !body.is_empty() && body.len() <= most,
@@ -256,19 +270,22 @@ impl Mesh {
             self.bytes || core::str::from_utf8(body).is_ok(),
             "a message that is not UTF-8"
         );
-        memchr(b'\n', body).is_none()
     }
 
-    /// Encodes a body that contains newlines: an empty message line, followed by a length-prefixed
-    /// frame.
+    /// [Checks](Self::check_body) a body. If it contains newlines, encodes it as an empty message
+    /// line, followed by a length-prefixed frame.
     ///
     /// # Panics
-    /// If the protocol does not allow arbitrary bytes. Its receivers would parse what follows a
-    /// newline as a separate message.
-    #[cold]
-    pub(crate) fn frame(&self, body: &[u8]) -> Vec<u8> {
+    /// Also at a newline, if the protocol does not allow arbitrary bytes. Its receivers would parse
+    /// what follows as a separate message.
+    #[inline]
+    pub(crate) fn encode<'a>(&self, body: &'a [u8]) -> Cow<'a, [u8]> {
+        self.check_body(body);
+        if memchr(b'\n', body).is_none() {
+            return Cow::Borrowed(body);
+        }
         assert!(self.bytes, "a message with a newline");
-        [wire::frame_start(body.len()).as_bytes(), body].concat()
+        Cow::Owned([wire::frame_start(body.len()).as_bytes(), body].concat())
     }
 
     pub(crate) fn pending(&self, conn: Conn, skip: usize) -> &[u8] {

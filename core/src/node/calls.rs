@@ -467,10 +467,7 @@ impl AnyNode<'_> {
     /// Only clients that may broadcast in batches have room, because each read of theirs wakes
     /// every peer. Their input may end up queued for peers, or buffered.
     pub(super) fn input_room(&self, conn: Conn) -> usize {
-        if self.features.broadcast_command.is_none()
-            || !self.clients.has_slot(conn)
-            || self.clients.has_watchers()
-        {
+        if !self.features.batches || !self.clients.has_slot(conn) || self.clients.has_watchers() {
             return 0;
         }
         let for_peers = self.mesh.room(self.limits.high_water);

@@ -1,6 +1,7 @@
 //! A [`Protocol`] as a trait object, through which the node's logic calls it.
 
 use super::tracked::Tracked;
+use crate::batch::{Batch, Line, Lines};
 use crate::clients::{Clients, SlotRequest};
 use crate::config::Limits;
 use crate::context::Context;
@@ -10,7 +11,6 @@ use crate::features::{ClientCall, Frames};
 use crate::mesh::Mesh;
 use crate::outputs::Outputs;
 use crate::protocol::{Protocol, Receipt};
-use crate::run::Run;
 use crate::volumes::Volumes;
 use alloc::string::String;
 use chatroom_machine::{ApiMisuse, Conn, Instant, Rights, Role, VolumeId};
@@ -24,8 +24,7 @@ pub(super) struct Features {
     pub(super) frames: bool,
     pub(super) bytes: bool,
     pub(super) flushes: bool,
-    pub(super) takes_runs: bool,
-    pub(super) broadcast_command: Option<&'static str>,
+    pub(super) batches: bool,
     pub(super) greets: bool,
     pub(super) hosts: bool,
     /// The number of storage volumes.
@@ -41,11 +40,7 @@ impl Features {
             frames: P::FRAMES.is_some(),
             bytes: P::BYTES,
             flushes: P::FLUSHES,
-            takes_runs: P::FAST_PATHS.messages.is_some(),
-            broadcast_command: match P::FAST_PATHS.broadcasts {
-                Some((prefix, _)) => Some(prefix),
-                None => None,
-            },
+            batches: P::FAST_PATHS.batch.is_some(),
             greets: P::GREETS.is_some(),
             hosts: P::HOSTS.is_some(),
             volumes: P::VOLUMES.len() as u8,
@@ -63,13 +58,14 @@ pub(super) struct Layers<'action> {
 }
 
 impl<'action> Layers<'action> {
-    const fn context<E>(self, events: &'action mut Events<E>) -> Context<'action, E> {
+    fn context<E>(self, events: &'action mut Events<E>) -> Context<'action, E> {
         Context {
             out: self.out,
             events,
             mesh: self.mesh,
             clients: self.clients,
             volumes: self.volumes,
+            line: Line::default(),
         }
     }
 }
@@ -176,8 +172,7 @@ pub(super) trait AnyProtocol {
         conn: Conn,
         body: &[u8],
     ) -> Result<Receipt, CloseReason>;
-    fn messages(&mut self, cx: Layers<'_>, peer: u32, conn: Conn, run: &mut Run<'_>);
-    fn broadcasts(&mut self, cx: Layers<'_>, client: Conn, run: &mut Run<'_>);
+    fn batch(&mut self, cx: Layers<'_>, lines: Lines<'_, '_>);
     fn connected(&mut self, cx: Layers<'_>, client: Conn);
     fn begins_frames(&self, first_bytes: &[u8]) -> bool;
     fn longest_frame(&self, limits: &Limits) -> usize;
@@ -316,17 +311,11 @@ impl<P: Protocol> AnyProtocol for Typed<P> {
         self.state.message(cx, peer, conn, body)
     }
 
-    fn messages(&mut self, cx: Layers<'_>, peer: u32, conn: Conn, run: &mut Run<'_>) {
-        if let Some(messages) = P::FAST_PATHS.messages {
-            let cx = &mut cx.context(&mut self.events);
-            messages(&mut self.state, cx, peer, conn, run);
-        }
-    }
-
-    fn broadcasts(&mut self, cx: Layers<'_>, client: Conn, run: &mut Run<'_>) {
-        if let Some((_, broadcasts)) = P::FAST_PATHS.broadcasts {
-            let cx = &mut cx.context(&mut self.events);
-            broadcasts(&mut self.state, cx, client, run);
+    fn batch(&mut self, cx: Layers<'_>, lines: Lines<'_, '_>) {
+        if let Some(handle) = P::FAST_PATHS.batch {
+            let limits = cx.limits;
+            let cx = cx.context(&mut self.events);
+            handle(&mut self.state, Batch { cx, limits, lines });
         }
     }
 

@@ -1,6 +1,7 @@
 //! Passes peer messages and link state changes to the protocol.
 
 use super::{AnyNode, Phase};
+use crate::batch::Lines;
 use crate::event::CloseReason;
 use crate::frame::{NoFrame, TooLong, has_valid_lines};
 use crate::mesh::Report;
@@ -119,14 +120,17 @@ impl AnyNode<'_> {
                         reader.framer.is_frame_next = is_frame_next;
                         reader.framer.extend(self.mesh.longest_on(conn));
                     }
-                    if self.features.takes_runs
+                    if self.features.batches
                         && !bytes.is_empty()
                         && !is_frame_next
                         && are_clean(bytes)
                     {
-                        bytes = &bytes[self.read_run(conn, bytes)..];
+                        let fault = self.read_batch(conn, &mut bytes);
                         if self.phase == Phase::Halted {
                             return;
+                        }
+                        if let Some(reason) = fault {
+                            break reason;
                         }
                     }
                 }
@@ -141,23 +145,13 @@ impl AnyNode<'_> {
         self.mesh.end(&mut self.out, conn, reason, false);
     }
 
-    /// Passes the messages at the start of `bytes` to the protocol as one batch, and returns the
-    /// number of bytes consumed. `bytes` must start at a line boundary, and its encoding must have
-    /// been validated.
-    fn read_run(&mut self, conn: Conn, bytes: &[u8]) -> usize {
-        let Some((peer, mut run)) = self.mesh.run(conn, bytes) else {
-            return 0;
-        };
-        let offered = run.max_bytes();
-        let mark = self.mesh.output_mark();
-        self.with(|protocol, cx| protocol.messages(cx, peer, conn, &mut run));
-        assert!(
-            self.mesh.output_mark() == mark,
-            "a message to peers during a run"
-        );
-        let length = offered - run.max_bytes();
-        self.out.counters.deliveries += run.taken();
-        self.mesh.record_run(conn, run.taken(), length);
-        length
+    /// Takes a batch of messages from `bytes`, which must start at a line boundary, and whose
+    /// encoding must have been validated. Returns the reason if the protocol rejects one.
+    fn read_batch(&mut self, conn: Conn, bytes: &mut &[u8]) -> Option<CloseReason> {
+        let mut batch = self.mesh.batch(conn, bytes)?;
+        let offered = batch.rest.len();
+        self.with(|protocol, cx| protocol.batch(cx, Lines::Messages(&mut batch)));
+        *bytes = &bytes[offered - batch.rest.len()..];
+        batch.fault
     }
 }

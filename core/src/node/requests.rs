@@ -3,12 +3,13 @@
 use super::decoder::{Decoder, unread};
 use super::erased::{AnyProtocol, Features, Input, Request, Unhandled};
 use super::{AnyNode, MASTERS, MAX_MESSAGE_LIMIT, Phase};
+use crate::batch::{Commands, Lines, offset_in};
 use crate::clients::{Client, SMALL_BUFFER, SlotRequest, Wait};
 use crate::config::Limits;
 use crate::error_code::ErrorCode;
 use crate::event::CloseReason;
 use crate::foreign;
-use crate::frame::{NoFrame, has_valid_lines, trimmed};
+use crate::frame::{NoFrame, trimmed};
 use crate::timers::Timer;
 use alloc::format;
 use alloc::string::String;
@@ -80,15 +81,20 @@ impl AnyNode<'_> {
         let received = decoder.buffered() + bytes.len();
         // The buffered input is about to be consumed, and must not count against its own replies.
         self.clients.count_input(conn);
-        let broadcasts = self.out.counters.broadcasts;
+        let streamed = self.streamed();
         let backlog = self.storage_backlog();
         self.limits.text = self.mesh.max_client_message;
         let reading = self.handle_requests(conn, rights, &mut decoder, bytes);
         if reading.is_continue() {
-            let added_output =
-                self.out.counters.broadcasts != broadcasts || self.storage_backlog() > backlog;
+            let added_output = self.streamed() != streamed || self.storage_backlog() > backlog;
             self.apply_backpressure(conn, decoder, received, added_output);
         }
+    }
+
+    /// Counts the messages whose senders wait for peers that lag: the broadcasts, and all others if
+    /// sessions resume.
+    const fn streamed(&self) -> u64 {
+        self.out.counters.broadcasts + self.mesh.direct_count
     }
 
     /// Lets a client's first byte decide whether it sends lines or frames. Returns the client, unless
@@ -129,11 +135,8 @@ impl AnyNode<'_> {
         let text = if is_framed {
             ""
         } else {
-            str::from_utf8(bytes).unwrap_or_default()
+            whole_characters(bytes)
         };
-        let mut clean = None;
-        let mut are_clean =
-            |rest| !text.is_empty() || *clean.get_or_insert_with(|| has_valid_lines(rest));
         while decoder.skip_overlong(&mut bytes) {
             if self.must_wait(conn) && !bytes.is_empty() {
                 if let Some(client) = self.clients.get_mut(conn) {
@@ -158,7 +161,6 @@ impl AnyNode<'_> {
             } else {
                 line(trimmed(input), text)
             };
-            let broadcasts = self.out.counters.broadcasts;
             if !self.handle_request(conn, request, rights) {
                 if let Some(client) = self.clients.get_mut(conn)
                     && client.waits_for_slot()
@@ -168,15 +170,11 @@ impl AnyNode<'_> {
                 decoder.done();
                 break;
             }
-            // The client has the right to send more of what it has just broadcast.
-            if let Some(command) = self.features.broadcast_command
-                && !is_framed
-                && !bytes.is_empty()
-                && self.out.counters.broadcasts > broadcasts
-                && request.bytes().starts_with(command.as_bytes())
-                && are_clean(bytes)
+            if self.features.batches
+                && let Some(rest) = text.get(offset_in(text.as_bytes(), bytes)..)
+                && !rest.is_empty()
             {
-                bytes = &bytes[self.read_broadcasts(conn, command, bytes)..];
+                bytes = &bytes[self.read_commands(conn, rights, rest)..];
             }
             decoder.done();
             if self.clients.at(conn.slot()).is_none() || self.phase == Phase::Halted {
@@ -261,10 +259,9 @@ impl AnyNode<'_> {
         }
     }
 
-    /// Passes the lines at the start of `bytes` that begin with `command` to the protocol as one
-    /// batch, and returns the number of bytes consumed. `bytes` must start at a line boundary, and
-    /// its encoding must have been validated.
-    fn read_broadcasts(&mut self, conn: Conn, command: &str, bytes: &[u8]) -> usize {
+    /// Passes the lines at the start of `rest` to the protocol as one batch, and returns the number
+    /// of bytes consumed.
+    fn read_commands(&mut self, conn: Conn, rights: Option<Rights>, rest: &str) -> usize {
         // Only a client that has output, or gets some, may have to wait between two lines.
         let is_free = |client: &Client| !client.watching && client.queue_cost() == 0;
         if self.phase == Phase::Halted
@@ -274,24 +271,15 @@ impl AnyNode<'_> {
         {
             return 0;
         }
-        let fits_line = self.clients.longest().saturating_sub(command.len());
-        let longest = self.limits.text.min(fits_line);
-        let Some(mut run) = self.mesh.client_run(bytes, command, longest) else {
-            return 0;
+        let mut batch = Commands {
+            client: conn,
+            rights,
+            longest: self.clients.longest(),
+            rest,
         };
-        let offered = run.max_bytes();
-        let mark = self.mesh.output_mark();
-        self.with(|protocol, cx| protocol.broadcasts(cx, conn, &mut run));
-        assert!(
-            self.mesh.output_mark() == mark,
-            "a message to peers during a run"
-        );
-        if run.taken() > 0 && self.phase != Phase::Halted {
-            self.out.counters.broadcasts += run.taken();
-            self.mesh.broadcast_run(&mut self.out, &run);
-            self.dispatch();
-        }
-        offered - run.max_bytes()
+        self.with(|protocol, cx| protocol.batch(cx, Lines::Commands(&mut batch)));
+        self.dispatch();
+        rest.len() - batch.rest.len()
     }
 
     /// Handles one line or frame of a client. Returns false if the client must get a connection
@@ -491,10 +479,18 @@ fn begins_frames(features: Features, protocol: &dyn AnyProtocol, bytes: &[u8]) -
         && protocol.begins_frames(bytes)
 }
 
+/// Returns the text in `bytes` up to the first invalid byte. A read may begin and end within a
+/// character.
+fn whole_characters(bytes: &[u8]) -> &str {
+    let is_continuation = |byte: &&u8| matches!(byte, 0x80..0xc0);
+    let bytes = &bytes[bytes.iter().take_while(is_continuation).count()..];
+    str::from_utf8(bytes).unwrap_or_else(|error| whole_characters(&bytes[..error.valid_up_to()]))
+}
+
 /// Converts a line to an [`Input`]. UTF-8 validation is skipped if the line lies within `text`,
 /// which is already validated.
 fn line<'action>(line: &'action [u8], text: &'action str) -> Input<'action> {
-    let start = line.as_ptr().addr().wrapping_sub(text.as_ptr().addr());
+    let start = offset_in(text.as_bytes(), line);
     let checked = text.get(start..start.wrapping_add(line.len()));
     let valid = checked.or_else(|| str::from_utf8(line).ok());
     valid.map_or(Input::NotUtf8(line), Input::Line)

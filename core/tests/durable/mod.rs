@@ -137,6 +137,30 @@ fn held_messages_may_contain_any_bytes() {
 }
 
 #[test]
+fn held_message_outlasts_a_session_that_resumes() {
+    let mut server = Server::<Puppet<false, false, true>>::with(|config| config.incarnation = 1);
+    let client = server.client();
+    let link = server.link();
+    server.input(link, "hello say 1 2 9 resume\nfrom 0 0\n");
+    server.input(client, "all first\nstore 0\nsend second\nall third\n");
+    server.disconnect(link, Disconnect::Broken);
+    server.sync(0, ALL);
+    let link = server.link();
+    server.input(link, "hello say 1 2 9 resume=1.1.12\n");
+    assert_eq!(server.take(link), "from 1 12\nsay 0 second\nsay 0 third\n");
+}
+
+#[test]
+fn rejected_message_ends_its_batch_and_its_link() {
+    let mut server = <Server>::new();
+    let link = server.link();
+    let bodies = ["first", "again", "invalid", "never read, and long enough"];
+    server.input(link, &bodies.map(|body| format!("say 1 {body}\n")).concat());
+    assert_eq!(server.protocol().calls, ["1: first", "1: again"]);
+    assert!(server.closed.contains(&link));
+}
+
+#[test]
 fn ephemeral_records_delay_nothing() {
     let mut server: Server = Server::with(|config| config.ephemeral = true);
     let client = server.client();

@@ -1,8 +1,8 @@
 //! A protocol that does what its clients say, and a driver whose disk moves only on request.
 
 use chatroom_core::{
-    CloseReason, Config, Context, FailStop, LINKS, Limits, MASTERS, NoEvent, Node, Protocol,
-    Receipt,
+    CloseReason, Config, Context, FailStop, FastPaths, LINKS, Limits, MASTERS, NoEvent, Node,
+    Protocol, Receipt, Resumes,
 };
 use chatroom_machine::{
     Action, Checked, Checks, Conn, Disconnect, Duration, Halt, Incoming, Instant, Machine, Side,
@@ -17,7 +17,11 @@ const fn log(name: &'static str) -> Volume {
 }
 
 #[derive(Clone, Debug, Default, Hash)]
-pub(crate) struct Puppet<const FAIL_STOP: bool = false, const BYTES: bool = false> {
+pub(crate) struct Puppet<
+    const FAIL_STOP: bool = false,
+    const BYTES: bool = false,
+    const RESUMES: bool = false,
+> {
     /// The messages received, and the calls of `stored`.
     pub(crate) calls: Vec<String>,
     /// How many of `calls` preceded the last flush.
@@ -26,7 +30,9 @@ pub(crate) struct Puppet<const FAIL_STOP: bool = false, const BYTES: bool = fals
     last_client: Option<Conn>,
 }
 
-impl<const FAIL_STOP: bool, const BYTES: bool> Protocol for Puppet<FAIL_STOP, BYTES> {
+impl<const FAIL_STOP: bool, const BYTES: bool, const RESUMES: bool> Protocol
+    for Puppet<FAIL_STOP, BYTES, RESUMES>
+{
     const WORD: &'static str = "say";
     const VOLUMES: &'static [Volume] = &[log("first"), log("second")];
     const FLUSHES: bool = true;
@@ -37,6 +43,18 @@ impl<const FAIL_STOP: bool, const BYTES: bool> Protocol for Puppet<FAIL_STOP, BY
         })
     } else {
         None
+    };
+    const RESUMES: Option<Resumes<Self>> = if RESUMES {
+        Some(Resumes {
+            lost: |_, _, _, _| {},
+        })
+    } else {
+        None
+    };
+    // Every test thus also shows that a batch changes nothing.
+    const FAST_PATHS: FastPaths<Self> = FastPaths {
+        batch: Some(|puppet, batch| batch.pass_to(puppet)),
+        ..FastPaths::NONE
     };
     const BYTES: bool = BYTES;
     type Event = NoEvent;
@@ -180,7 +198,7 @@ impl<P: Protocol> Server<P> {
         let conn = conn.expect("there is room");
         self.drain();
         self.input(conn, "ping 1\n");
-        assert_eq!(self.take(conn), "ping 0\n");
+        assert_eq!(self.take(conn).lines().next(), Some("ping 0"));
         conn
     }
 

@@ -17,7 +17,7 @@ pub enum Command<'a> {
 }
 
 /// What precedes the message in a broadcast.
-pub(crate) const BROADCAST: &str = "broadcast ";
+const BROADCAST: &str = "broadcast ";
 
 /// Extra bytes allowed for white space around a line, which does not count towards the message
 /// size.

@@ -152,7 +152,7 @@ mod tests {
     use super::*;
 
     fn deliver(history: &mut History, log: &mut Log, sender: u32, payload: &str) {
-        log.append(payload.as_bytes());
+        log.append(payload.as_bytes(), None);
         history.push(Notification::delivered(sender, payload.len()));
     }
 

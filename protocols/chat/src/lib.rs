@@ -105,8 +105,8 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_core::{
-    CloseReason, ConfigError, Context, ErrorCode, FastPaths, Limits, Node, Protocol,
-    ProtocolMetrics, Receipt, Resumes, Run, push_id,
+    Batch, CloseReason, ConfigError, Context, ErrorCode, FastPaths, Limits, Node, Protocol,
+    ProtocolMetrics, Receipt, Resumes, push_id,
 };
 use chatroom_machine::{Conn, Duration, Instant, Role};
 
@@ -195,29 +195,13 @@ impl Chat {
             self.full = true;
             return false;
         }
-        self.log.append(text);
+        self.log.append(text, cx.padded(text));
         let delivered = Notification::delivered(sender, text.len());
         self.history.push(delivered);
-        if is_watched(cx) {
+        if cx.observes() || cx.has_subscribers() {
             report(cx, sender, conn, text);
         }
         true
-    }
-
-    /// Records the messages of a batch. Near the log's limit it takes none, so that each is
-    /// checked separately.
-    fn record_run(&mut self, cx: &mut Cx<'_>, sender: u32, conn: Option<Conn>, run: &mut Run<'_>) {
-        if self.log.len() + run.max_bytes() as u64 > self.limit {
-            return;
-        }
-        let is_watched = is_watched(cx);
-        self.log.extend(run, |text| {
-            self.history
-                .push(Notification::delivered(sender, text.len()));
-            if is_watched {
-                report(cx, sender, conn, text);
-            }
-        });
     }
 
     /// Counts a dropped message of a peer.
@@ -264,14 +248,10 @@ impl Chat {
         );
     }
 
-    fn messages(&mut self, cx: &mut Cx<'_>, peer: u32, conn: Conn, run: &mut Run<'_>) {
-        if self.gaps.is_empty() {
-            self.record_run(cx, peer, Some(conn), run);
-        }
-    }
-
-    fn broadcasts(&mut self, cx: &mut Cx<'_>, _: Conn, run: &mut Run<'_>) {
-        self.record_run(cx, self.id, None, run);
+    /// Calls `message` or `command` for each of the lines that have arrived together.
+    #[inline(never)]
+    fn batch(&mut self, batch: Batch<'_, '_, ChatEvent>) {
+        batch.pass_to(self);
     }
 }
 
@@ -317,18 +297,12 @@ fn notify(history: &mut History, cx: &mut Cx<'_>, notification: Notification, te
     publish(cx, notification, text);
 }
 
-/// Returns whether the driver or a client wants to hear of each delivered message.
-const fn is_watched(cx: &Cx<'_>) -> bool {
-    cx.observes() || cx.has_subscribers()
-}
-
 impl Protocol for Chat {
     const WORD: &'static str = "msg";
     const RESUMES: Option<Resumes<Self>> = Some(Resumes { lost: Self::lost });
     const RESIZES: bool = true;
     const FAST_PATHS: FastPaths<Self> = FastPaths {
-        messages: Some(Self::messages),
-        broadcasts: Some((command::BROADCAST, Self::broadcasts)),
+        batch: Some(Self::batch),
         use_memory: Some(|chat, memory| chat.log.use_memory(memory)),
     };
 
@@ -387,6 +361,7 @@ impl Protocol for Chat {
         notify(&mut self.history, cx, Notification::Down(peer), b"");
     }
 
+    #[inline(always)]
     fn message(
         &mut self,
         cx: &mut Cx<'_>,
@@ -402,6 +377,7 @@ impl Protocol for Chat {
         Ok(Receipt::Missed)
     }
 
+    #[inline(always)]
     fn command(&mut self, cx: &mut Cx<'_>, client: Conn, command: Command<'_>) {
         match command {
             Command::Get if cx.frames_replies() => {

@@ -12,7 +12,6 @@ mod block;
 
 use alloc::vec::Vec;
 use block::{Block, Storage};
-use chatroom_core::Run;
 use chatroom_machine::{Memory, PAGES_SIZE};
 use core::hash::{Hash, Hasher};
 
@@ -65,40 +64,25 @@ impl Log {
         self.len + payload.len() as u64 + (self.count > 0) as u64
     }
 
-    /// Appends a message.
-    #[inline]
-    pub(crate) fn append(&mut self, payload: &[u8]) {
-        let length = 1 + payload.len();
-        if let Some(block) = self.blocks.last_mut()
-            && let Some([comma, entry @ ..]) = block.free().get_mut(..length)
-        {
-            *comma = b',';
-            entry.copy_from_slice(payload);
-            block.len += length;
-            self.len += length as u64;
-            self.count += 1;
-        } else {
-            self.append_across_blocks(payload);
-        }
-    }
-
-    /// Appends the messages of a batch, and calls `appended` with each.
-    pub(crate) fn extend(&mut self, run: &mut Run<'_>, mut appended: impl FnMut(&[u8])) {
-        loop {
-            if let Some(block) = self.blocks.last_mut() {
-                let used = run.join(b',', block.free(), |message| {
-                    self.count += 1;
-                    appended(message);
-                });
-                block.len += used;
-                self.len += used as u64;
+    /// Appends a message. `padded` is the message and some more bytes, which are faster to copy.
+    #[inline(always)]
+    pub(crate) fn append(&mut self, payload: &[u8], padded: Option<&[u8; 128]>) {
+        let Some(block) = self.blocks.last_mut() else {
+            return self.append_across_blocks(payload);
+        };
+        match block.free() {
+            [comma, free @ ..] if payload.len() <= free.len() => {
+                *comma = b',';
+                match padded.zip(free.first_chunk_mut()) {
+                    Some((padded, free)) => *free = *padded,
+                    None => free[..payload.len()].copy_from_slice(payload),
+                }
             }
-            let Some(overflowing) = run.next() else {
-                return;
-            };
-            self.append_across_blocks(overflowing);
-            appended(overflowing);
+            _ => return self.append_across_blocks(payload),
         }
+        block.len += 1 + payload.len();
+        self.len += 1 + payload.len() as u64;
+        self.count += 1;
     }
 
     #[cold]
@@ -195,9 +179,9 @@ mod tests {
         let mut log = Log::default();
         assert_eq!(log.chunk(0, 0), b"");
         assert_eq!(log.len_with(b"ab"), 2);
-        log.append(b"ab");
+        log.append(b"ab", None);
         assert_eq!(log.len_with(b"c,d"), 6);
-        log.append(b"c,d");
+        log.append(b"c,d", None);
         assert_eq!((log.len(), log.count()), (6, 2));
         assert_eq!(read(&log, 0, 6), b"ab,c,d");
         assert_eq!(read(&log, 2, 4), b",c");
@@ -266,7 +250,7 @@ mod tests {
                 assert!(read(log, 0, log.len()) == whole);
                 assert!(read(&log.clone(), 7, log.len() - 1) == whole[7..whole.len() - 1]);
                 let mut clone = log.clone();
-                clone.append(b"more");
+                clone.append(b"more", None);
                 assert!(read(&clone, 7, clone.len()) == [&whole[7..], b",more"].concat());
                 let is_outside =
                     matches!(log.blocks[log.blocks.len() - 1].storage, Storage::Pages(_));
@@ -280,10 +264,10 @@ mod tests {
     fn small_log_stays_small() {
         let mut log = Log::default();
         log.use_memory(|| panic!("a large block"));
-        log.append(b"first");
+        log.append(b"first", None);
         assert!(matches!(&log.blocks[0].storage, Storage::Heap(first) if first.capacity() < 64));
         while log.len_with(&[0; 999]) <= LARGE as u64 {
-            log.append(&[0; 999]);
+            log.append(&[0; 999], None);
             assert!(log.capacity < log.len() + SMALL as u64);
         }
     }

@@ -2,22 +2,28 @@
 //!
 //! An *incarnation* is one run of a server's process.
 
-use chatroom_chat::{Chat, Config, Options};
-use chatroom_core::{Node, Protocol};
-use chatroom_test_drivers::Net;
+use chatroom_chat::{Chat, ChatEvent, Config, Options};
+use chatroom_core::{Node, NodeEvent, Protocol};
+use chatroom_test_drivers::{Net, Other};
 use proptest::prelude::*;
 use proptest::test_runner::{TestError, TestRunner};
 use std::borrow::Borrow;
 use std::fmt;
 
 const MAX_SERVERS: usize = 5;
+/// The limits on what a server retains for a peer. Bursts exceed the first, and at an eighth of
+/// either, a peer acknowledges without waiting for its heartbeat.
+const LAG_LIMITS: [usize; 2] = [128 << 10, 32 << 20];
 /// How many of the last steps, and of the last rows of the logs, a report shows.
 const SHOWN: usize = 15;
 
 /// The chat, or a wrapper that injects a bug.
-pub(crate) trait AnyChat: Protocol<Options = Options> + Borrow<Chat> {}
+pub(crate) trait AnyChat:
+    Protocol<Options = Options, Event = ChatEvent> + Borrow<Chat>
+{
+}
 
-impl<P: Protocol<Options = Options> + Borrow<Chat>> AnyChat for P {}
+impl<P: Protocol<Options = Options, Event = ChatEvent> + Borrow<Chat>> AnyChat for P {}
 
 /// What a property returns: the reason, if it is violated.
 pub(crate) type Verdict = Result<(), String>;
@@ -35,19 +41,27 @@ pub(crate) struct Step {
 
 #[derive(Clone, Copy, Debug)]
 enum Action {
-    /// Its client sends so many broadcasts at once.
-    Burst(u32),
+    /// Its client sends `count` broadcasts at once, each with `padding` bytes after its number.
+    Burst {
+        count: u32,
+        padding: usize,
+    },
     Connect,
     Accept {
         listener: usize,
     },
     Write {
-        connection: usize,
+        to: Other,
         bytes: usize,
     },
     Read {
-        connection: usize,
+        from: Other,
         bytes: usize,
+    },
+    /// So many eighths of the bytes in flight on the link still arrive.
+    Break {
+        peer: usize,
+        eighths: usize,
     },
     /// So many eighths of its bytes in flight still arrive.
     Kill {
@@ -58,25 +72,71 @@ enum Action {
     Wait {
         micros: u64,
     },
-    /// All servers do all that they can do now.
-    Settle,
+    /// All servers do all that they can do, for this long.
+    Run {
+        millis: u64,
+    },
+}
+
+/// The sizes cross those at which the code changes its path: 128 bytes for a line in a batch, 64 KiB
+/// for a block of a log, 2 MiB for its first large block, and the lower lag limit.
+fn burst() -> impl Strategy<Value = Action> {
+    let count = prop_oneof![8 => Just(1), 3 => 2..8u32, 2 => 2..64u32, 1 => 2..400u32];
+    let sizes = prop_oneof![
+        200 => (count.clone(), Just(0)),
+        60 => (count, 95..125usize),
+        20 => (1..5u32, 1_000..65_000usize),
+        1 => (33..40u32, 64_000..65_000usize),
+    ];
+    sizes.prop_map(|(count, padding)| Action::Burst { count, padding })
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    let burst = prop_oneof![8 => Just(1), 3 => 2..8u32, 2 => 2..64u32, 1 => 2..400u32];
-    let transfer = (0..8usize, prop_oneof![Just(1 << 20), 1..6usize]);
+    let peer = 0..MAX_SERVERS;
+    let other = prop_oneof![
+        2 => Just(Other::Client),
+        4 => peer.clone().prop_map(Other::Peer),
+        1 => peer.clone().prop_map(Other::OldPeer),
+    ];
+    let transfer = (
+        other,
+        prop_oneof![3 => Just(1 << 22), 2 => 1..12usize, 1 => 1..70_000usize],
+    );
+    // Servers dial again after some milliseconds, and suspect a silent peer after 900.
+    let micros = prop_oneof![4 => 1..2000u64, 2 => 1..100_000u64, 1 => 1..1_000_000u64];
+    let millis = prop_oneof![2 => Just(0), 2 => 1..100u64, 1 => 1..500u64];
     let action = prop_oneof![
-        6 => burst.prop_map(Action::Burst),
+        6 => burst(),
         3 => Just(Action::Connect),
         3 => (0..2usize).prop_map(|listener| Action::Accept { listener }),
-        10 => transfer.clone().prop_map(|(connection, bytes)| Action::Write { connection, bytes }),
-        10 => transfer.prop_map(|(connection, bytes)| Action::Read { connection, bytes }),
+        10 => transfer.clone().prop_map(|(to, bytes)| Action::Write { to, bytes }),
+        12 => transfer.prop_map(|(from, bytes)| Action::Read { from, bytes }),
+        3 => (peer, 0..9usize).prop_map(|(peer, eighths)| Action::Break { peer, eighths }),
         1 => (0..9usize).prop_map(|eighths| Action::Kill { eighths }),
         2 => Just(Action::Start),
-        2 => (1..2000u64).prop_map(|micros| Action::Wait { micros }),
-        1 => Just(Action::Settle),
+        3 => micros.prop_map(|micros| Action::Wait { micros }),
+        2 => millis.prop_map(|millis| Action::Run { millis }),
     ];
     (0..MAX_SERVERS, action).prop_map(|(server, action)| Step { server, action })
+}
+
+impl Step {
+    /// Replaces the servers that a grid of this size does not have.
+    const fn fit(&mut self, size: usize) {
+        self.server %= size;
+        if let Action::Break { peer, .. }
+        | Action::Write {
+            to: Other::Peer(peer) | Other::OldPeer(peer),
+            ..
+        }
+        | Action::Read {
+            from: Other::Peer(peer) | Other::OldPeer(peer),
+            ..
+        } = &mut self.action
+        {
+            *peer %= size;
+        }
+    }
 }
 
 /// The text of a broadcast. Each incarnation numbers its own from 1.
@@ -88,13 +148,26 @@ pub(crate) struct Text {
 }
 
 impl Text {
+    /// Returns the message: the text, then the length of the padding, and the padding. Every other
+    /// one has characters of two bytes, which a read may split.
+    fn padded(self, padding: usize) -> String {
+        match (padding, self.number % 2) {
+            (0, _) => self.to_string(),
+            (_, 0) => format!("{self} {padding} {}", "x".repeat(padding)),
+            _ => format!("{self} {padding} {}", "\u{e9}".repeat(padding / 2)),
+        }
+    }
+
+    /// Returns the text of a message, if all its bytes are right.
     pub(crate) fn parse(entry: &str) -> Option<Self> {
-        let mut fields = entry.splitn(3, '.');
-        Some(Self {
+        let mut fields = entry.splitn(5, ['.', ' ']);
+        let text = Self {
             sender: fields.next()?.parse().ok()?,
             incarnation: fields.next()?.parse().ok()?,
             number: fields.next()?.parse().ok()?,
-        })
+        };
+        let padding = fields.next().map_or(Ok(0u16), str::parse).ok()?;
+        (text.padded(padding.into()) == entry).then_some(text)
     }
 
     pub(crate) const fn next(self) -> Self {
@@ -114,11 +187,14 @@ pub(crate) struct Grid<P: AnyChat = Chat> {
     clients: Vec<usize>,
     /// The last text that each server's client has sent, or number 0.
     pub(crate) last_sent: Vec<Text>,
+    lag_limit: usize,
+    /// An upper bound on the bytes that each server has sent to a peer, in all its incarnations.
+    bytes_sent: Vec<usize>,
 }
 
 impl<P: AnyChat> Grid<P> {
     /// Returns a grid whose servers are all connected.
-    fn new(size: usize) -> Self {
+    fn new(size: usize, lag_limit: usize) -> Self {
         let nothing = |sender| Text {
             sender,
             incarnation: 0,
@@ -128,6 +204,8 @@ impl<P: AnyChat> Grid<P> {
             net: Net::new(size, None),
             clients: vec![0; size],
             last_sent: (0..size).map(nothing).collect(),
+            lag_limit,
+            bytes_sent: vec![0; size],
         };
         (0..size).for_each(|server| grid.start(server));
         grid.net.run(3);
@@ -149,32 +227,58 @@ impl<P: AnyChat> Grid<P> {
             last.incarnation += 1;
             last.number = 0;
             let mut config = Config::new(server as u32, self.net.servers() as u32);
-            config.seed = last.incarnation.into();
+            config.incarnation = last.incarnation.into();
+            config.limits.lag = self.lag_limit;
+            config.limits.high_water = config.limits.high_water.min(self.lag_limit / 2);
+            self.net.events[server].clear();
             self.net.start(server, Node::new(config).expect("valid"));
             self.clients[server] = self.net.client(server);
         }
     }
 
-    /// Returns the command that broadcasts a server's next text.
-    pub(crate) fn next_broadcast(&mut self, server: usize) -> String {
-        self.last_sent[server] = self.last_sent[server].next();
-        format!("broadcast {}", self.last_sent[server])
+    /// Returns how many of the messages of `sender` may be missing at `server`: as many as that has
+    /// reported, but none if the sender could retain them all.
+    pub(crate) fn may_lack(&self, server: usize, sender: usize) -> u64 {
+        let mut reported = 0;
+        for event in &self.net.events[server] {
+            if let NodeEvent::StreamStarted { peer, lost, .. } = *event
+                && peer as usize == sender
+                && self.bytes_sent[sender] > self.lag_limit
+            {
+                reported += lost;
+            }
+        }
+        reported
+    }
+
+    /// Lets a server's client send a line, which the server reads in a later step.
+    pub(crate) fn send(&mut self, server: usize, line: &str) {
+        // A message to one peer is retained with an overhead.
+        self.bytes_sent[server] += line.len() + 128;
+        self.net.send(self.clients[server], line);
+    }
+
+    /// Sends a server's next text.
+    pub(crate) fn broadcast(&mut self, server: usize, padding: usize) {
+        let text = self.last_sent[server].next();
+        self.last_sent[server] = text;
+        self.send(server, &format!("broadcast {}", text.padded(padding)));
     }
 
     pub(crate) fn apply(&mut self, Step { server, action }: Step) {
         match action {
-            Action::Burst(_) if self.chat(server).is_none() => {}
-            Action::Burst(count) => {
-                for _ in 0..count {
-                    let line = self.next_broadcast(server);
-                    self.net.send(self.clients[server], &line);
-                }
-                self.net.send(self.clients[server], "get");
+            Action::Burst { .. } if self.chat(server).is_none() => {}
+            Action::Burst { count, padding } => {
+                (0..count).for_each(|_| self.broadcast(server, padding));
+                self.send(server, if count % 8 == 0 { "get" } else { "alive" });
             }
             Action::Connect => self.net.connect(server),
             Action::Accept { listener } => self.net.accept(server, listener),
-            Action::Write { connection, bytes } => self.net.write(server, connection, bytes),
-            Action::Read { connection, bytes } => self.net.read(server, connection, bytes),
+            Action::Write { to, bytes } => self.net.write(server, to, bytes),
+            Action::Read { from, bytes } => self.net.read(server, from, bytes),
+            Action::Break { peer, eighths } => {
+                self.net.break_link(server, Other::Peer(peer), eighths)
+            }
             Action::Kill { eighths } => self.net.kill(server, eighths),
             Action::Start => self.start(server),
             Action::Wait { micros } => {
@@ -182,14 +286,15 @@ impl<P: AnyChat> Grid<P> {
                 while self.net.time_out(end) {}
                 self.net.now = end;
             }
-            Action::Settle => while self.net.step() {},
+            Action::Run { millis } => self.net.run(millis),
         }
     }
 
-    /// Ends the faults: starts the servers that are down, and lets all run for a second.
+    /// Ends the faults: starts the servers that are down, and lets all run for two seconds:
+    /// one to notice dead links, and one to replace them.
     pub(crate) fn heal(&mut self) {
         (0..self.size()).for_each(|server| self.start(server));
-        self.net.run(1000);
+        self.net.run(2000);
     }
 
     /// Sends lines to a server of a healed grid, and returns its replies.
@@ -208,9 +313,16 @@ impl<P: AnyChat> Grid<P> {
         let follows = |one: &&str, other: &&str| {
             Text::parse(one).is_some_and(|text| Text::parse(other) == Some(text.next()))
         };
+        let name = |entry: &str| {
+            entry
+                .chars()
+                .take_while(|char| *char != ' ')
+                .take(20)
+                .collect::<String>()
+        };
         let rows = entries.chunk_by(follows).map(|run| match run {
-            [first, .., last] => format!("{first} to {last}"),
-            _ => run.concat(),
+            [first, .., last] => format!("{} to {}", name(first), name(last)),
+            _ => name(run[0]),
         });
         [vec![format!("server {server}")], last_of(rows.collect())].concat()
     }
@@ -238,10 +350,11 @@ fn last_of(mut rows: Vec<String>) -> Vec<String> {
 pub(crate) fn search<P: AnyChat>(
     property: impl Fn(&mut Grid<P>, &[Step]) -> Verdict,
 ) -> Option<String> {
-    let case = (2..=MAX_SERVERS, prop::collection::vec(step(), 0..220));
-    let case = case.prop_map(|(size, mut steps)| {
-        steps.iter_mut().for_each(|step| step.server %= size);
-        (size, steps)
+    let setup = (2..=MAX_SERVERS, prop::sample::select(&LAG_LIMITS[..]));
+    let case = (setup, prop::collection::vec(step(), 0..220));
+    let case = case.prop_map(|((size, lag_limit), mut steps)| {
+        steps.iter_mut().for_each(|step| step.fit(size));
+        (size, lag_limit, steps)
     });
     let mut runner = TestRunner::new(ProptestConfig {
         cases: 150,
@@ -249,26 +362,25 @@ pub(crate) fn search<P: AnyChat>(
         failure_persistence: None,
         ..ProptestConfig::default()
     });
-    let check = |size, steps: &[Step]| property(&mut Grid::new(size), steps);
-    let result = runner.run(&case, |(size, steps)| {
-        check(size, &steps).map_err(TestCaseError::fail)
+    let result = runner.run(&case, |(size, lag_limit, steps)| {
+        property(&mut Grid::new(size, lag_limit), &steps).map_err(TestCaseError::fail)
     });
-    let TestError::Fail(_, (size, mut steps)) = result.err()? else {
+    let TestError::Fail(_, (size, lag_limit, mut steps)) = result.err()? else {
         unreachable!("no case is rejected");
     };
     // Proptest tries to remove each step once, but removing one can make an earlier one needless.
     while let Some(fewer) = (0..steps.len())
         .map(|index| [&steps[..index], &steps[index + 1..]].concat())
-        .find(|fewer| check(size, fewer).is_err())
+        .find(|fewer| property(&mut Grid::new(size, lag_limit), fewer).is_err())
     {
         steps = fewer;
     }
 
-    let mut grid = Grid::new(size);
+    let mut grid = Grid::new(size, lag_limit);
     let reason = property(&mut grid, &steps).expect_err("runs are deterministic");
     let describe = |Step { server, action }: &Step| format!("server {server}: {action:?}");
     Some(format!(
-        "{reason}\nthe steps, on {size} servers:\n  {}\nthe logs, of SENDER.INCARNATION.NUMBER:\n  {}",
+        "{reason}\nthe steps, on {size} servers that retain {lag_limit} bytes:\n  {}\nthe logs, of SENDER.INCARNATION.NUMBER:\n  {}",
         last_of(steps.iter().map(describe).collect()).join("\n  "),
         grid.logs_side_by_side().join("\n  ")
     ))

@@ -1,81 +1,101 @@
-//! The property test on message order finds injected reorderings, and explains them briefly.
+//! The property test on message order with variants of the chat. It passes those that keep the
+//! order, finds injected reorderings, and explains them briefly.
 
 use crate::order::keeps_order;
 use crate::random_grid::search;
 use chatroom_chat::{Chat, ChatEvent, Config, Options};
-use chatroom_core::{CloseReason, Context, FastPaths, Limits, Protocol, Receipt, Resumes, Run};
+use chatroom_core::{CloseReason, Context, FastPaths, Limits, Protocol, Receipt, Resumes};
 use chatroom_machine::Conn;
 use std::borrow::Borrow;
 
-/// A chat that swaps the last two messages of a peer's batch, if that has at least `BATCH`.
-struct Swapping<const BATCH: usize>(Chat);
+/// A chat that sends some broadcasts to each peer separately. It swaps the last two messages of a
+/// read, if that has at least `SWAPS`.
+struct Variant<const SWAPS: usize> {
+    chat: Chat,
+    read: Vec<(u32, Conn, Vec<u8>)>,
+}
 
-impl<const BATCH: usize> Borrow<Chat> for Swapping<BATCH> {
+impl<const SWAPS: usize> Borrow<Chat> for Variant<SWAPS> {
     fn borrow(&self) -> &Chat {
-        &self.0
+        &self.chat
     }
 }
 
 type Cx<'a> = Context<'a, ChatEvent>;
 
-impl<const BATCH: usize> Swapping<BATCH> {
-    fn messages(&mut self, cx: &mut Cx<'_>, peer: u32, conn: Conn, run: &mut Run<'_>) {
-        let mut texts: Vec<_> = run.collect();
-        let count = texts.len();
-        if count >= BATCH {
-            texts.swap(count - 2, count - 1);
-        }
-        for text in texts {
-            self.0.message(cx, peer, conn, text).expect("there is room");
-        }
-    }
-}
-
-impl<const BATCH: usize> Protocol for Swapping<BATCH> {
+impl<const SWAPS: usize> Protocol for Variant<SWAPS> {
     const WORD: &'static str = Chat::WORD;
+    const FLUSHES: bool = true;
     const RESUMES: Option<Resumes<Self>> = Some(Resumes {
         lost: |_, _, _, _| {},
     });
     const FAST_PATHS: FastPaths<Self> = FastPaths {
-        messages: Some(Self::messages),
+        batch: Some(|variant, batch| batch.pass_to(variant)),
         ..FastPaths::NONE
     };
     type Event = ChatEvent;
     type Options = Options;
-    type Command<'a> = <Chat as Protocol>::Command<'a>;
+    type Command<'a> = (&'a str, <Chat as Protocol>::Command<'a>);
 
     fn new(config: &Config) -> Self {
-        Self(Chat::new(config))
+        let chat = Chat::new(config);
+        Self { chat, read: vec![] }
     }
 
     fn parse<'a>(limits: &Limits, line: &'a str) -> Result<Self::Command<'a>, String> {
-        Chat::parse(limits, line)
+        Ok((line, Chat::parse(limits, line)?))
     }
 
-    fn command(&mut self, cx: &mut Cx<'_>, client: Conn, command: Self::Command<'_>) {
-        self.0.command(cx, client, command);
+    fn command(&mut self, cx: &mut Cx<'_>, client: Conn, (line, command): Self::Command<'_>) {
+        match line.strip_prefix("broadcast ").map(str::as_bytes) {
+            Some(text) if cx.random_between(0, 1) == 0 => {
+                let own = self.chat.message(cx, cx.id(), client, text);
+                own.expect("there is room");
+                (0..cx.servers()).for_each(|peer| cx.send(peer, text));
+            }
+            _ => self.chat.command(cx, client, command),
+        }
     }
 
     fn shared(&self, from: u64, to: u64) -> &[u8] {
-        self.0.shared(from, to)
+        self.chat.shared(from, to)
     }
 
     fn message(
         &mut self,
-        cx: &mut Cx<'_>,
+        _: &mut Cx<'_>,
         peer: u32,
         conn: Conn,
         text: &[u8],
     ) -> Result<Receipt, CloseReason> {
-        self.0.message(cx, peer, conn, text)
+        self.read.push((peer, conn, text.into()));
+        Ok(Receipt::Kept)
+    }
+
+    fn flush(&mut self, cx: &mut Cx<'_>) {
+        let count = self.read.len();
+        if count >= SWAPS {
+            self.read.swap(count - 2, count - 1);
+        }
+        for (peer, conn, text) in self.read.drain(..) {
+            let receipt = self.chat.message(cx, peer, conn, &text);
+            receipt.expect("there is room");
+        }
     }
 }
 
-fn assert_found<const BATCH: usize>() {
-    let report = search(keeps_order::<Swapping<BATCH>>).expect("the swap is found");
-    let steps = report.lines().filter(|line| line.contains(": Burst("));
-    assert!(report.contains("violates property 3"), "{report}");
-    assert!((1..=BATCH.min(8)).contains(&steps.count()), "{report}");
+#[test]
+fn messages_to_one_peer_keep_their_order_among_broadcasts() {
+    if let Some(report) = search(keeps_order::<Variant<{ usize::MAX }>>) {
+        panic!("{report}");
+    }
+}
+
+fn assert_found<const SWAPS: usize>() {
+    let report = search(keeps_order::<Variant<SWAPS>>).expect("the swap is found");
+    let steps = report.lines().filter(|line| line.contains(": Burst"));
+    assert!(report.contains("violates property"), "{report}");
+    assert!((1..=SWAPS.min(8)).contains(&steps.count()), "{report}");
     assert!(report.lines().count() <= 40, "{report}");
 }
 

@@ -7,7 +7,7 @@ mod net;
 mod solo;
 
 pub use disk::Disk;
-pub use net::Net;
+pub use net::{Net, Other};
 pub use solo::Solo;
 
 use chatroom_machine::ListenerId;

@@ -11,8 +11,21 @@ use std::collections::{BTreeMap, VecDeque};
 #[derive(Default)]
 struct End {
     /// The bytes on their way to this end.
-    bytes: VecDeque<u8>,
+    bytes: Vec<u8>,
     is_closed: bool,
+    /// The server at this end; `None` for a client.
+    server: Option<usize>,
+}
+
+/// One of a server's connections, named by who is at its other end.
+#[derive(Clone, Copy, Debug)]
+pub enum Other {
+    /// The newest client.
+    Client,
+    /// A peer, on the newest link with it.
+    Peer(usize),
+    /// A peer, on the oldest link with it that the server has not closed.
+    OldPeer(usize),
 }
 
 struct Host<M: Machine> {
@@ -27,8 +40,8 @@ struct Host<M: Machine> {
 enum Step {
     Connect,
     Accept(usize),
-    Write(usize),
-    Read(usize),
+    Write(Conn, usize),
+    Read(Conn, usize),
     Sync(VolumeId),
 }
 
@@ -113,16 +126,32 @@ impl<M: Machine> Net<M> {
         self.disks[at] = host.solo.disk;
         let waiting = host.queues.into_iter().flatten();
         for end in host.ends.into_values().chain(waiting) {
-            let in_flight = &mut self.ends[end ^ 1].bytes;
-            in_flight.truncate(in_flight.len() * share / 8);
-            self.ends[end].is_closed = true;
+            self.cut(end, share);
         }
     }
 
+    /// Breaks a connection of a server. Of the bytes in flight, `share` eighths still arrive, and
+    /// each side notices when it has read them.
+    pub fn break_link(&mut self, at: usize, other: Other, share: usize) {
+        if let Some((_, end)) = self.pick(at, other) {
+            self.cut(end, share);
+            self.cut(end ^ 1, share);
+        }
+    }
+
+    fn cut(&mut self, end: usize, share: usize) {
+        let in_flight = &mut self.ends[end ^ 1].bytes;
+        in_flight.truncate(in_flight.len() * share / 8);
+        self.ends[end].is_closed = true;
+    }
+
     /// Opens a connection to a listener, and returns the near end.
-    fn open(&mut self, to: usize, listener: usize) -> usize {
+    fn open(&mut self, from: Option<usize>, to: usize, listener: usize) -> usize {
         let near = self.ends.len();
-        self.ends.extend([End::default(), End::default()]);
+        self.ends.extend([from, Some(to)].map(|server| End {
+            server,
+            ..End::default()
+        }));
         match &mut self.hosts[to] {
             Some(host) => host.queues[listener].push_back(near + 1),
             None => self.ends[near + 1].is_closed = true,
@@ -142,7 +171,7 @@ impl<M: Machine> Net<M> {
         ends.retain(|conn, _| solo.open.contains(conn));
         for (to, conn) in &solo.dials {
             ends.entry(*conn)
-                .or_insert_with(|| self.open(*to as usize, 0));
+                .or_insert_with(|| self.open(Some(at), *to as usize, 0));
         }
         self.events[at].append(&mut solo.events);
         let has_halted = solo.halt.is_some();
@@ -183,30 +212,57 @@ impl<M: Machine> Net<M> {
         self.ends[end].is_closed |= is_refused;
     }
 
-    /// Returns a server's connection number `which`, modulo their count, unless it is being dialled.
-    fn pick(&self, at: usize, which: usize) -> Option<(Conn, usize)> {
-        let Host { solo, ends, .. } = self.hosts[at].as_ref()?;
-        let (&conn, &end) = ends.iter().nth(which % ends.len().max(1))?;
-        let is_open = solo.dials.values().all(|dial| *dial != conn);
-        is_open.then_some((conn, end))
+    /// Returns a server's connections and their ends, apart from those that are being dialled.
+    fn connections(&self, at: usize) -> impl Iterator<Item = (Conn, usize)> {
+        self.hosts[at].iter().flat_map(|Host { solo, ends, .. }| {
+            let ends = ends.iter().map(|(conn, end)| (*conn, *end));
+            ends.filter(|(conn, _)| solo.dials.values().all(|dial| dial != conn))
+        })
     }
 
-    /// Writes at most `most` bytes on one of a server's connections.
-    pub fn write(&mut self, at: usize, which: usize, most: usize) {
-        if let Some((conn, end)) = self.pick(at, which) {
-            let mut bytes = vec![];
-            self.call(at, |host| bytes = host.solo.take(conn, most));
-            self.ends[end ^ 1].bytes.extend(bytes);
+    fn pick(&self, at: usize, other: Other) -> Option<(Conn, usize)> {
+        let with = |server| {
+            let all = self.connections(at);
+            all.filter(move |(_, end)| self.ends[end ^ 1].server == server)
+        };
+        match other {
+            Other::Client => with(None).max_by_key(|(_, end)| *end),
+            Other::Peer(peer) => with(Some(peer)).max_by_key(|(_, end)| *end),
+            Other::OldPeer(peer) => with(Some(peer)).min_by_key(|(_, end)| *end),
         }
     }
 
-    /// Reads at most `most` bytes, or the end, on one of a server's connections.
-    pub fn read(&mut self, at: usize, which: usize, most: usize) {
-        let Some((conn, end)) = self.pick(at, which) else {
-            return;
-        };
+    /// Writes at most `most` bytes on one of a server's connections.
+    pub fn write(&mut self, at: usize, to: Other, most: usize) {
+        if let Some((conn, end)) = self.pick(at, to) {
+            self.write_on(at, conn, end, most);
+        }
+    }
+
+    fn write_on(&mut self, at: usize, conn: Conn, end: usize, most: usize) {
+        let is_broken = self.ends[end].is_closed;
+        let mut bytes = vec![];
+        self.call(at, |host| bytes = host.solo.take(conn, most));
+        if !is_broken {
+            self.ends[end ^ 1].bytes.append(&mut bytes);
+        }
+    }
+
+    /// Reads at most `most` bytes, or the end, on one of a server's connections, unless the server
+    /// has paused it.
+    pub fn read(&mut self, at: usize, from: Other, most: usize) {
+        if let Some((conn, end)) = self.pick(at, from)
+            && let Some(host) = &self.hosts[at]
+            && !host.solo.paused.contains(&conn)
+        {
+            self.read_on(at, conn, end, most);
+        }
+    }
+
+    fn read_on(&mut self, at: usize, conn: Conn, end: usize, most: usize) {
         let waiting = &mut self.ends[end].bytes;
-        let bytes: Vec<_> = waiting.drain(..most.min(waiting.len())).collect();
+        let later = waiting.split_off(most.min(waiting.len()));
+        let bytes = std::mem::replace(waiting, later);
         if !bytes.is_empty() {
             self.call(at, |host| host.solo.bytes(conn, &bytes));
         } else if self.ends[end ^ 1].is_closed {
@@ -215,7 +271,7 @@ impl<M: Machine> Net<M> {
     }
 
     fn steps(&self, at: usize) -> Vec<Step> {
-        let Some(Host { solo, ends, queues }) = &self.hosts[at] else {
+        let Some(Host { solo, queues, .. }) = &self.hosts[at] else {
             return vec![];
         };
         let mut steps = vec![];
@@ -224,14 +280,13 @@ impl<M: Machine> Net<M> {
             let is_paused = solo.paused_listeners.contains(&ListenerId(listener as u8));
             steps.extend((!is_paused && !queue.is_empty()).then_some(Step::Accept(listener)));
         }
-        for which in 0..ends.len() {
-            let Some((conn, end)) = self.pick(at, which) else {
-                continue;
-            };
+        for (conn, end) in self.connections(at) {
             let has_output = !solo.server.pending(conn, 0).is_empty();
-            steps.extend(has_output.then_some(Step::Write(which)));
+            steps.extend(has_output.then_some(Step::Write(conn, end)));
             let has_input = !self.ends[end].bytes.is_empty() || self.ends[end ^ 1].is_closed;
-            steps.extend((has_input && !solo.paused.contains(&conn)).then_some(Step::Read(which)));
+            steps.extend(
+                (has_input && !solo.paused.contains(&conn)).then_some(Step::Read(conn, end)),
+            );
         }
         let volumes = (0..solo.server.volumes().len() as u8).map(VolumeId);
         let unsaved = volumes.filter(|volume| solo.server.unsaved(*volume, 0).is_some());
@@ -249,8 +304,8 @@ impl<M: Machine> Net<M> {
         match steps[self.random(steps.len())] {
             (at, Step::Connect) => self.connect(at),
             (at, Step::Accept(listener)) => self.accept(at, listener),
-            (at, Step::Write(which)) => self.write(at, which, usize::MAX),
-            (at, Step::Read(which)) => self.read(at, which, usize::MAX),
+            (at, Step::Write(conn, end)) => self.write_on(at, conn, end, usize::MAX),
+            (at, Step::Read(conn, end)) => self.read_on(at, conn, end, usize::MAX),
             (at, Step::Sync(volume)) => self.call(at, |host| host.solo.sync(volume)),
         }
         true
@@ -278,18 +333,18 @@ impl<M: Machine> Net<M> {
 
     /// Connects a client to a server.
     pub fn client(&mut self, to: usize) -> usize {
-        self.open(to, MASTERS.0.into())
+        self.open(None, to, MASTERS.0.into())
     }
 
     /// Sends a client's line.
     pub fn send(&mut self, client: usize, line: &str) {
-        self.ends[client ^ 1]
-            .bytes
-            .extend(line.bytes().chain([b'\n']));
+        let in_flight = &mut self.ends[client ^ 1].bytes;
+        in_flight.extend_from_slice(line.as_bytes());
+        in_flight.push(b'\n');
     }
 
     /// Returns what a client has received since the last call.
     pub fn take_replies(&mut self, client: usize) -> String {
-        String::from_utf8(self.ends[client].bytes.drain(..).collect()).expect("UTF-8")
+        String::from_utf8(std::mem::take(&mut self.ends[client].bytes)).expect("UTF-8")
     }
 }
