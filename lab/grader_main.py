@@ -62,6 +62,8 @@ def main(argv):
     if builds.is_on_demand():
         if not builds.prepare_cases(options):
             return 1
+    elif os.environ.get("LAB_BINARY"):
+        pass    # ./process runs that program, and none that ./build makes
     elif not options.no_build and os.path.exists(build) and (options.reference or not options.submission):
         if subprocess.call([build], stdout=sys.stderr) != 0:
             sys.exit("grading.py: ./build failed: see its output above")

@@ -73,6 +73,9 @@ class Builds(Bench):
         self.assertEqual([server.communicate()[0] for server in servers], [b"lab serve \n"] * 8)
         self.assertEqual(self.built(), ["lab"])
 
+    def test_the_grader_builds_nothing_for_another_program(self):   # type: () -> None
+        self.assertEqual(self.grade(LAB_BINARY=self.path("source")), (0, []))
+
     def test_a_missing_cargo_is_named(self):    # type: () -> None
         os.remove(self.path("bin/cargo"))
         os.symlink("/bin/mkdir", self.path("bin/mkdir"))
