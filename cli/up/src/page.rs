@@ -131,7 +131,7 @@ impl Grid {
     /// - `m`: the peer messages, as `LinkDirection::take_traffic` returns them
     /// - `x`: the last rows of the logs, as `[ID, MARKS, SENDER, TEXT]`, with a `mark` for each server
     /// - `l`: the length of each log
-    /// - `u`: `[SERVER, COUNT, TEXTS]` for each stopped server that has unread texts, with the last few
+    /// - `z`: `[SERVER, COUNT, TEXTS]` for each stopped server that has unread texts, with the last few
     /// - `e`: the events
     /// - `r`: the numbers of new log entries, deliveries, peer messages and bytes
     /// - `q`: the median, 99th percentile and maximum delivery latency, in microseconds
@@ -245,7 +245,7 @@ impl Grid {
             unread.collect::<Value>()
         ]);
         if is_key || logs != last.logs {
-            for (index, name) in ["x", "l", "u"].into_iter().enumerate() {
+            for (index, name) in ["x", "l", "z"].into_iter().enumerate() {
                 frame.insert(name.into(), logs[index].clone());
             }
             last.logs = logs;

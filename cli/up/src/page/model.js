@@ -51,7 +51,7 @@ const apply = (state, frame) => {
     // All links are drawn again if this is another map.
     if (frame.g.length || state.lags.size) state.lags = new Map(frame.g.map(([from, to, lag]) => [from * state.servers.length + to, lag]));
   }
-  if (frame.x) [state.rows, state.lengths, state.unread] = [frame.x, frame.l, frame.u];
+  if (frame.x) [state.rows, state.lengths, state.unread] = [frame.x, frame.l, frame.z];
   if (frame.e) state.events = state.events.concat(frame.e).slice(-100);
 };
 
