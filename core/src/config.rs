@@ -313,7 +313,8 @@ pub struct Limits {
     ///
     /// A peer whose queue exceeds the limit is disconnected, and may reconnect. The limit also
     /// bounds what is retained for resending, once for the broadcasts and once for each peer's own
-    /// messages. A higher value bridges longer outages without loss, at the cost of memory.
+    /// messages, each of which counts 128 bytes more than its length. A higher value bridges longer
+    /// outages without loss, at the cost of memory.
     pub lag: usize,
     /// How many bytes of replies may be queued for a client before the server stops reading its
     /// requests. Defaults to 256 KiB.

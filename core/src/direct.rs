@@ -39,6 +39,11 @@ impl DirectLog {
         discarded_to: 0,
     };
 
+    /// Returns the memory that the retained lines use, in bytes.
+    pub(crate) const fn cost(&self) -> usize {
+        self.cost
+    }
+
     /// Returns the end of the stream, given the end of the broadcasts.
     pub(crate) const fn stream_end(&self, broadcasts: Position) -> Position {
         Position {

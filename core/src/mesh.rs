@@ -32,7 +32,7 @@ use crate::slots::Owner;
 use crate::timers::Timer;
 use crate::wire::{self, Position};
 use alloc::boxed::Box;
-use alloc::collections::VecDeque;
+use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use chatroom_machine::{ApiMisuse, Conn, Disconnect, Incoming};
 use chatroom_machine::{Duration, Instant};
@@ -187,6 +187,9 @@ pub(crate) struct Mesh {
     links_created: u64,
     /// Indexed by id; this server's own entry is unused.
     peers: Vec<Peer>,
+    /// The emptied direct logs of removed peers, by id. Such a peer may keep running and be added
+    /// again, and its stream must then continue at the position that it remembers.
+    removed: BTreeMap<u32, DirectLog>,
     log: SendLog,
     /// The number of broadcasts so far.
     count: u64,
@@ -258,6 +261,7 @@ impl Mesh {
             peers: (0..config.servers)
                 .map(|_| Peer::new(&config.times))
                 .collect(),
+            removed: BTreeMap::new(),
             log: SendLog::default(),
             count: 0,
             slowest: 0,
@@ -547,7 +551,8 @@ impl Mesh {
         };
         self.link_slots.retain(|&slot| slot != conn.slot());
         out.end(conn, reason, gone);
-        let has_queued = link.unicast_left() > 0 || link.offset < self.log.end();
+        let has_queued =
+            link.unicast_left() > 0 || link.offset < self.log.end() || self.holds_back(&link);
         self.unicast -= link.unicast_left();
         match link.role {
             Role::Peer(peer) => {
@@ -762,9 +767,13 @@ impl Mesh {
 
     /// Returns whether bytes are queued for a peer, including messages that wait for its `hello`.
     pub(crate) fn has_queued(&self) -> bool {
-        self.links().any(|link| {
-            let waits = |peer| !link.is_streaming() && link.start != self.stream_end(peer);
-            link.sending || link.peer().is_some_and(waits)
-        })
+        self.links()
+            .any(|link| link.sending || self.holds_back(link))
+    }
+
+    /// Returns whether messages wait for the `hello` of a link's peer.
+    fn holds_back(&self, link: &Link) -> bool {
+        let has_grown = |peer| link.start != self.stream_end(peer);
+        !link.is_streaming() && link.peer().is_some_and(has_grown)
     }
 }

@@ -4,6 +4,7 @@ mod advice;
 mod bytes;
 mod crash;
 mod crowd;
+mod direct;
 mod durable;
 mod hand_over;
 mod random;

@@ -2,6 +2,7 @@
 //! can join or leave.
 
 use super::{Mesh, Peer};
+use crate::direct::DirectLog;
 use crate::event::{CloseReason, NodeEvent};
 use crate::link::{Link, Role};
 use crate::outputs::Outputs;
@@ -36,9 +37,15 @@ impl Mesh {
         for peer in servers..before {
             self.retain_from(peer, None);
         }
-        let times = &self.times;
-        self.peers
-            .resize_with(servers as usize, || Peer::new(times));
+        let gone = self.peers.drain(servers.min(before) as usize..);
+        for (id, mut peer) in (servers..).zip(gone) {
+            peer.direct.shrink_to(0);
+            self.removed.insert(id, peer.direct);
+        }
+        self.peers.extend((before..servers).map(|id| Peer {
+            direct: self.removed.remove(&id).unwrap_or(DirectLog::EMPTY),
+            ..Peer::new(&self.times)
+        }));
         self.trim();
         self.update_message_limit();
         out.emit(NodeEvent::Resized { before, servers });

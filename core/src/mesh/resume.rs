@@ -362,13 +362,16 @@ impl Mesh {
     }
 
     /// Acknowledges the broadcasts received on a link, unless [`UNREAD_MAX`] unicast bytes are
-    /// already queued on it.
+    /// already queued on it, beside the direct messages.
     #[cold]
     pub(super) fn acknowledge(&mut self, out: &mut Outputs, conn: Conn) {
-        let link = self.links[conn.slot()].as_mut();
-        let Some(link) = link.filter(|link| link.unicast_left() < UNREAD_MAX) else {
+        let Some(link) = self.links[conn.slot()].as_mut() else {
             return;
         };
+        let peer = link.peer().map(|peer| &self.peers[peer as usize]);
+        if link.unicast_left() >= UNREAD_MAX + peer.map_or(0, |peer| peer.direct.cost()) {
+            return;
+        }
         let mut line = Vec::new();
         wire::push_ack(&mut line, link.received.offset);
         link.acknowledged = link.received.offset;

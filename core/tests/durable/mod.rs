@@ -3,13 +3,12 @@
 
 mod server;
 
-pub(crate) use server::Server;
+pub(crate) use server::{Puppet, Server};
 
 use chatroom_core::{IDLE, PLACE_TIMEOUT, SHUTDOWN, SUSPICION, ServiceList, Services};
 use chatroom_machine::{Conn, Disconnect, Halt, Machine};
 use proptest::collection::vec;
 use proptest::prelude::*;
-use server::Puppet;
 use std::collections::{BTreeMap, VecDeque};
 
 const ALL: usize = usize::MAX;

@@ -56,6 +56,7 @@ impl<const FAIL_STOP: bool, const BYTES: bool, const RESUMES: bool> Protocol
         batch: Some(|puppet, batch| batch.pass_to(puppet)),
         ..FastPaths::NONE
     };
+    const RESIZES: bool = RESUMES;
     const BYTES: bool = BYTES;
     type Event = NoEvent;
     type Options = ();

@@ -177,6 +177,18 @@ fn a_client_without_the_right_broadcasts_nothing_of_a_burst() {
 }
 
 #[test]
+fn each_command_of_a_burst_needs_its_own_right() {
+    let mut s = Solo::start(0, 2);
+    let client = s.client();
+    s.server
+        .handle_rights(s.now, client, Rights::of(Role::Speak))
+        .unwrap();
+    s.bytes(client, b"broadcast a\nbroadcast b\ncrash\nbroadcast c\n");
+    assert_eq!(s.read(client).matches("is not allowed").count(), 1);
+    assert_eq!(s.log(), "a,b,c");
+}
+
+#[test]
 fn large_reads_stay_below_the_high_water_mark_and_spare_watchers() {
     let mut s = Solo::start(0, 2);
     let high_water = Limits::default().high_water;
