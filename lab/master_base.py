@@ -239,6 +239,8 @@ class Master(object):
             self.debug(line[:200])
             if self.interactive:
                 self.deadline = now() + self.options.timeout
+            elif now() > self.deadline and line != b"exit":     # commands without a reply may never wait
+                raise TimedOut()
             if not self.execute(line) or self.aborted:
                 break
         self.at = 0

@@ -78,6 +78,11 @@ class Habits(Bench):
             err = self.play(START + script, options=["--timeout", "3"])[2]
             self.assertIn(b"line %d: the run took more than 3 s, waiting for %s\n" % (line, awaited), err)
 
+    def test_the_time_limit_ends_commands_that_never_wait(self):
+        status, _, err = self.play(START + b"0 broadcast x\n" * 1000000, options=["--timeout", "2"])
+        self.assertEqual(status, 1)
+        self.assertIn(b"the run took more than 2 s", err)
+
     def test_a_program_of_another_system_is_named_once(self):
         for head, system in ((b"\xcf\xfa\xed\xfe", b"macOS"), (b"\xca\xfe\xba\xbe\0\0\0\2", b"macOS"),
                              (b"MZ", b"Windows"), (b"\x7fELF", b"another processor")):
