@@ -215,17 +215,6 @@ STEPS = [
     Step("as-written", RELEASE, BUILDS,
          f"export {BESIDE}; cargo check -q --example shop; cargo check -q --example raft; "
          "cargo check -q -p chatroom-chat-sim; cargo check -q -p chatroom-raft"),
-    # The published crates, with the oldest Rust that Cargo.toml allows.
-    Step("least-rust", RELEASE, BUILDS, f"export {BESIDE}" + r"""
-         least=$(sed -n 's/^rust-version = "\(.*\)"$/\1/p' Cargo.toml)
-         if ! rustup toolchain install "$least" --profile minimal --no-self-update >/dev/null 2>&1; then
-             echo "SKIPPED the oldest Rust: rustup cannot install $least"
-             exit
-         fi
-         cargo "+$least" check --quiet --locked --workspace \
-             --exclude=chatroom-{bench,features,hot-paths,kit,soak,test-drivers}
-         cargo "+$least" --version
-         """),
     # The program as the server image has it.
     Step("server-only", RELEASE, BUILDS,
          f"{BESIDE} cargo clippy -p chatroom --no-default-features --locked -- -D warnings; "

@@ -75,7 +75,6 @@ fn run() -> Result<ExitCode, Failure> {
 /// Runs the command line with additional agent `types`. `program` is the executable's name, for the
 /// commands that the output suggests.
 #[cfg(feature = "tools")]
-#[must_use]
 pub fn main_with(
     program: &str,
     types: impl IntoIterator<Item = chatroom_agents::AgentType>,
@@ -86,7 +85,6 @@ pub fn main_with(
 }
 
 /// Runs the command line.
-#[must_use]
 pub fn main() -> ExitCode {
     let outcome = match env::args_os().nth(1) {
         Some(word) if word == "serve" => chatroom_serve::run(Arguments::<Server>::command),

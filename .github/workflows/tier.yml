@@ -16,7 +16,7 @@ jobs:
     timeout-minutes: 360
     # The steps use Debian's package names. Rust is pinned, since each release adds lints.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # The tests create namespaces, need orphans to be reaped, and keep state in /dev/shm.
       options: --privileged --init --shm-size=2g
     steps:
@@ -27,7 +27,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-node@v5
         with:
-          node-version: 20
+          node-version: 26
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
@@ -59,8 +59,8 @@ jobs:
             target/beside/debug/.fingerprint
             target/beside/debug/build
             target/beside/debug/deps
-          key: ${{ github.workflow }}-rust-1.95-${{ hashFiles('Cargo.lock', 'Cargo.toml') }}
-          restore-keys: ${{ github.workflow }}-rust-1.95-
+          key: ${{ github.workflow }}-rust-1.100-${{ hashFiles('Cargo.lock', 'Cargo.toml') }}
+          restore-keys: ${{ github.workflow }}-rust-1.100-
       - name: Run ${{ inputs.command }}
         env:
           COMMAND: ${{ inputs.command }}

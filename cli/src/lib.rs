@@ -28,7 +28,6 @@ use std::process::ExitCode;
 /// server; it accepts the options of `chatroom serve`, and passes `options` to the protocol.
 /// `replay` replays a server's recording. `sim` runs the protocol in the deterministic simulator,
 /// with the setup and checks that `S` defines.
-#[must_use]
 pub fn run<S, P>(program: &'static str, options: P::Options) -> ExitCode
 where
     S: Subject + Args + Sync,
@@ -51,7 +50,6 @@ where
 /// there are none.
 ///
 /// The simulated protocol `S` is usually `P`, or a wrapper around it that injects bugs.
-#[must_use]
 pub fn run_with<P, A, S>(
     program: &'static str,
     options: P::Options,

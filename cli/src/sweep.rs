@@ -315,7 +315,7 @@ impl SweepSeeds {
                 print_line("")?;
             }
             let folder = &self.failures.failures;
-            report_violation(
+            let _ = report_violation(
                 subject,
                 program,
                 (seed, self.profile.of(subject)),

@@ -57,7 +57,7 @@ impl Protocol for Market {
     }
 
     fn command(&mut self, cx: &mut Context<'_, Note>, _: Conn, amount: u8) {
-        cx.broadcast(&postcard::to_allocvec(&Message::Offer { amount }).unwrap());
+        cx.broadcast(&postcard::to_vec(&Message::Offer { amount }).unwrap());
     }
 
     fn message(
@@ -81,7 +81,7 @@ impl Protocol for Market {
                 cx.emit(Note(format!("took {amount}")));
             }
             Message::Offer { .. } => {
-                cx.send(peer, &postcard::to_allocvec(&Message::Decline).unwrap());
+                cx.send(peer, &postcard::to_vec(&Message::Decline).unwrap());
             }
             Message::Decline => {}
         }

@@ -104,7 +104,11 @@ fn execute(choice: Choice, mut requests: Vec<(u64, u64, Operation)>, delay: u64)
         let reply = match choice.on("fate").at(i).below(12) {
             0 => None,
             1 => Some((at, None)),
-            fate => Some((at, Some(object.apply(&operation)))).filter(|_| fate > 2),
+            fate => {
+                // The operation takes effect even if its reply is lost.
+                let reply = object.apply(&operation);
+                (fate > 2).then_some((at, Some(reply)))
+            }
         };
         Call {
             operation,

@@ -83,7 +83,6 @@ impl<V: Serialize + DeserializeOwned> LazyMap<V> {
     }
 
     /// Returns all items in order, reading them page by page. Iteration ends after a failed read.
-    #[must_use]
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = Result<(String, V)>> {
         self.range(..)
     }

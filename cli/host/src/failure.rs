@@ -61,7 +61,6 @@ impl Failure {
     }
 
     /// Prints the error and the hint on standard error.
-    #[must_use]
     pub fn report(&self) -> ExitCode {
         let text = format!("error: {}\nhint: {}\n", self.message, self.hint);
         stderr::print_last_error(&text);

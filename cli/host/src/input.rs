@@ -54,8 +54,8 @@ pub fn utf8(mut bytes: Vec<u8>) -> Vec<u8> {
         [0, 1..=255, ..] => (0, u16::from_be_bytes),
         _ => return bytes,
     };
-    let units = bytes[mark..].chunks_exact(2);
-    let units: Vec<u16> = units.map(|pair| unit([pair[0], pair[1]])).collect();
+    let pairs = bytes[mark..].as_chunks().0.iter().copied();
+    let units: Vec<u16> = pairs.map(unit).collect();
     String::from_utf16_lossy(&units).into_bytes()
 }
 

@@ -16,7 +16,6 @@ use std::process::ExitCode;
 
 /// Runs the whole command line of a program. Its command `serve` runs one server of a grid with the
 /// protocol `P` and these `options`, and `replay` replays a server's recording.
-#[must_use]
 pub fn main<P>(program: &'static str, options: P::Options) -> ExitCode
 where
     P: Protocol,

@@ -122,7 +122,6 @@ impl View {
     }
 
     /// Returns the history, oldest line first.
-    #[must_use]
     pub fn lines(&self) -> impl DoubleEndedIterator<Item = &Line> {
         self.lines.iter()
     }

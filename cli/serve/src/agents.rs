@@ -50,7 +50,6 @@ use std::process::ExitCode;
 ///     chatroom_serve::agents::main("hello", [AgentType::of::<Greeter>("greeter")])
 /// }
 /// ```
-#[must_use]
 pub fn main(program: &'static str, types: impl IntoIterator<Item = AgentType>) -> ExitCode {
     let command = || command(program);
     let matches = command().try_get_matches();

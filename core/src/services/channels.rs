@@ -121,9 +121,9 @@ impl Services {
         match word {
             b"has" => {
                 let words: Vec<&str> = text.split(' ').collect();
-                let services = words.chunks_exact(2);
+                let services = words.as_chunks().0.iter();
                 let has = services
-                    .map(|pair| (pair[0].into(), pair[1].into()))
+                    .map(|&[name, word]| (name.into(), word.into()))
                     .collect();
                 self.peers[peer as usize].has = Some(has);
                 self.open_waiting(cx, peer);

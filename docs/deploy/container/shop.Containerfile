@@ -1,6 +1,6 @@
 # The image of compose-shop and kubernetes-shop: the program, Python and the application. From the top of a checkout:
 #     docker build -f docs/deploy/container/shop.Containerfile -t chatroom-shop:0.2.0 .
-FROM docker.io/library/rust:1.95-slim-bookworm AS build
+FROM docker.io/library/rust:1.100-slim-bookworm AS build
 WORKDIR /chatroom
 # Only the program's sources, so that editing the application or a manifest does not compile it again.
 COPY Cargo.toml Cargo.lock build grading.py killall.sh master.py ovid process stopall ./

@@ -516,7 +516,7 @@ impl<R: Rules> Commit<R> {
                 let is_foreign = self.merges()
                     && status.grid != self.ledger.grid
                     && self.ledger.report.last.is_some();
-                let report = Some(status.report.clone()).filter(|_| !is_foreign);
+                let report = (!is_foreign).then(|| status.report.clone());
                 reports.insert(peer, report.unwrap_or_default());
                 announced |= status.announced;
                 latest = latest.max(status.rank);

@@ -40,8 +40,8 @@ impl<const FAULT: u8> Agent for Faulty<FAULT> {
         let text = std::str::from_utf8(snapshot).ok()?;
         let words: Vec<_> = text.split(' ').collect();
         let (last, pairs) = words.split_last()?;
-        let pairs = pairs.chunks_exact(2);
-        let pairs = pairs.map(|pair| Some((pair[0].into(), pair[1].parse().ok()?)));
+        let pairs = pairs.as_chunks().0.iter();
+        let pairs = pairs.map(|&[name, number]| Some((name.into(), number.parse().ok()?)));
         Some(Self(pairs.collect::<Option<_>>()?, last.parse().ok()?))
     }
 

@@ -674,7 +674,7 @@ impl Judge {
                 let alone = context.now.since(self.last_change) >= ALONE + self.slow;
                 self.last_change = context.now;
                 if self.up.is_empty() {
-                    self.last_to_fail = Some(who.host).filter(|_| member && alone);
+                    self.last_to_fail = (member && alone).then_some(who.host);
                     self.failures += 1;
                     self.sometimes.hit("total failure");
                 }

@@ -125,7 +125,6 @@ impl<R: AsRef<[u8]> + Default> SessionTable<R> {
     }
 
     /// Returns the sessions in ascending order of id.
-    #[must_use]
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = (u64, &Session<R>)> + ExactSizeIterator {
         self.sessions.iter().map(|(id, session)| (*id, session))
     }
