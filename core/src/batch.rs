@@ -8,8 +8,10 @@ use crate::context::Context;
 use crate::event::CloseReason;
 use crate::frame::is_white_space;
 use crate::protocol::{Protocol, Receipt};
-use alloc::vec::Vec;
 use chatroom_machine::{Conn, Rights};
+use core::hint::cold_path;
+use core::mem;
+use core::ops::Range;
 use memchr::memchr;
 
 /// A line shorter than this is searched and copied with this many bytes, whatever its length.
@@ -17,37 +19,75 @@ use memchr::memchr;
 /// line that costs more than the excess bytes do.
 pub(crate) const WINDOW: usize = 128;
 
-/// The line of a batch that is being handled.
+/// The input of a batch, or nothing outside of one.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Line<'input> {
-    /// The input from the start of the line on.
-    input: &'input [u8],
-    length: usize,
+pub(crate) struct Source<'input> {
+    bytes: &'input [u8],
+    /// The command that is being handled.
+    command: &'input [u8],
 }
 
-impl<'input> Line<'input> {
-    /// Iterates over the complete lines of `input`.
+impl<'input> Source<'input> {
+    /// See [`Context::padded`].
     #[inline(always)]
-    fn all(input: &'input [u8]) -> impl Iterator<Item = Self> {
-        let next = |line: &Self| Self::first(&line.input[line.length + 1..]);
-        core::iter::successors(Self::first(input), next)
+    pub(crate) fn padded(&self, text: &[u8]) -> Option<&'input [u8; WINDOW]> {
+        let window = self.bytes.get(offset_in(self.bytes, text)..)?.first_chunk();
+        window.filter(|_| text.len() <= WINDOW)
     }
 
+    /// Returns whether `text` lies within the current command, and so has no newline.
     #[inline(always)]
-    fn first(input: &'input [u8]) -> Option<Self> {
-        let length = match input.first_chunk().map(newline_in_window) {
-            Some(position @ ..WINDOW) => position,
-            Some(_) | None => memchr(b'\n', input)?,
-        };
-        Some(Self { input, length })
+    pub(crate) fn is_in_command(&self, text: &[u8]) -> bool {
+        let room = self
+            .command
+            .len()
+            .checked_sub(offset_in(self.command, text));
+        room.is_some_and(|room| text.len() <= room)
     }
+}
 
-    /// Returns the input from the start of `part` on, if `part` lies within the line.
+/// Iterates over the ranges of complete lines. It searches blocks rather than lines, so that the search for one
+/// line need not wait for that of the last.
+#[derive(Default)]
+struct Splitter<'input> {
+    input: &'input [u8],
+    /// Where the next line begins.
+    start: usize,
+    searched: usize,
+    /// A bit for each unused newline among the 64 bytes before `searched`.
+    newlines: u64,
+}
+
+impl<'input> Splitter<'input> {
+    fn new(input: &'input [u8]) -> Self {
+        Self {
+            input,
+            ..Self::default()
+        }
+    }
+}
+
+impl Iterator for Splitter<'_> {
+    type Item = Range<usize>;
+
     #[inline(always)]
-    pub(crate) fn input_from(self, part: &[u8]) -> Option<&'input [u8]> {
-        let start = offset_in(self.input, part);
-        let is_within = part.len() <= self.length.checked_sub(start)?;
-        self.input.get(start..).filter(|_| is_within)
+    fn next(&mut self) -> Option<Range<usize>> {
+        while self.newlines == 0 {
+            let rest = &self.input[self.searched..];
+            if let Some(block) = rest.first_chunk()
+                && self.searched - self.start < WINDOW
+            {
+                self.searched += 64;
+                self.newlines = newlines_in(block);
+            } else {
+                cold_path();
+                self.searched += memchr(b'\n', rest)? + 1;
+                self.newlines = 1 << 63;
+            }
+        }
+        let end = self.searched + self.newlines.trailing_zeros() as usize - 64;
+        self.newlines &= self.newlines - 1;
+        Some(mem::replace(&mut self.start, end + 1)..end)
     }
 }
 
@@ -91,8 +131,10 @@ pub(crate) struct Messages<'input> {
     pub(crate) prefix: Prefix,
     /// The maximum length of a body.
     pub(crate) longest: usize,
-    /// The input that is not handled yet. Its encoding is validated.
-    pub(crate) rest: &'input [u8],
+    /// Its encoding is validated.
+    pub(crate) input: &'input [u8],
+    /// How many of its bytes are handled.
+    pub(crate) used: usize,
     /// Why the protocol has rejected the last message.
     pub(crate) fault: Option<CloseReason>,
 }
@@ -100,17 +142,17 @@ pub(crate) struct Messages<'input> {
 impl<'a, 'input: 'a> Messages<'input> {
     #[inline(always)]
     fn pass_to<P: Protocol>(&mut self, protocol: &mut P, cx: &mut Context<'a, P::Event>) {
-        for line in Line::all(self.rest) {
-            let Some(body) = self.prefix.strip(line) else {
+        let input = self.input;
+        let prefix = self.prefix;
+        cx.source.bytes = input;
+        for line in Splitter::new(input) {
+            let body = prefix.strip(input, line.clone());
+            let Some(body) = body.filter(|body| (1..=self.longest).contains(&body.len())) else {
                 return;
             };
-            if !(1..=self.longest).contains(&body.len()) {
-                return;
-            }
-            self.rest = &line.input[line.length + 1..];
-            cx.line = line;
+            self.used = line.end + 1;
             // This comes first, because the handler may end the link.
-            cx.mesh.count_received(self.conn, line.length + 1);
+            cx.mesh.count_batched(self.conn, line.end - line.start + 1);
             match protocol.message(cx, self.peer, self.conn, body) {
                 Ok(Receipt::Kept) => cx.out.counters.deliveries += 1,
                 Ok(Receipt::Missed) => cx.out.counters.missed += 1,
@@ -130,8 +172,9 @@ pub(crate) struct Commands<'input> {
     pub(crate) rights: Option<Rights>,
     /// The maximum length of a line.
     pub(crate) longest: usize,
-    /// The input that is not handled yet.
-    pub(crate) rest: &'input str,
+    pub(crate) input: &'input str,
+    /// How many of its bytes are handled.
+    pub(crate) used: usize,
 }
 
 impl<'a, 'input: 'a> Commands<'input> {
@@ -143,8 +186,10 @@ impl<'a, 'input: 'a> Commands<'input> {
         limits: &Limits,
     ) {
         let actions = cx.out.actions.len();
-        for line in Line::all(self.rest.as_bytes()) {
-            let Some(text) = self.ordinary(line) else {
+        let input = self.input;
+        cx.source.bytes = input.as_bytes();
+        for line in Splitter::new(input.as_bytes()) {
+            let Some(text) = self.ordinary(&input[line.clone()]) else {
                 return;
             };
             let Ok(command) = P::parse(limits, text) else {
@@ -157,8 +202,8 @@ impl<'a, 'input: 'a> Commands<'input> {
             {
                 return;
             }
-            self.rest = &self.rest[line.length + 1..];
-            cx.line = line;
+            self.used = line.end + 1;
+            cx.source.command = text.as_bytes();
             protocol.command(cx, self.client, command);
             // A reply may make the client wait, and the end of a link must be reported. Both are
             // actions, unless the reply waits for the disk.
@@ -175,13 +220,17 @@ impl<'a, 'input: 'a> Commands<'input> {
     /// Returns the next line without the white space at its end. `None` if it is too long, blank or
     /// indented, or if the node answers it.
     #[inline(always)]
-    fn ordinary(&self, line: Line<'_>) -> Option<&'input str> {
-        let bytes = &line.input[..line.length];
-        let last = bytes.iter().rposition(|byte| !is_white_space(*byte))?;
-        let text = self.rest.get(..=last)?;
-        let is_ordinary =
-            bytes.len() <= self.longest && !is_white_space(bytes[0]) && text != "status";
-        is_ordinary.then_some(text)
+    fn ordinary(&self, line: &'input str) -> Option<&'input str> {
+        let bytes = line.as_bytes();
+        if bytes.len() > self.longest || is_white_space(*bytes.first()?) {
+            return None;
+        }
+        let mut text = line;
+        while is_white_space(*text.as_bytes().last()?) {
+            cold_path();
+            text = &text[..text.len() - 1];
+        }
+        (text != "status").then_some(text)
     }
 }
 
@@ -191,7 +240,7 @@ pub(crate) struct Prefix {
     bytes: u128,
     /// The bits of `bytes` that are not padding.
     mask: u128,
-    len: usize,
+    len: u8,
 }
 
 impl Prefix {
@@ -204,34 +253,47 @@ impl Prefix {
         Some(Self {
             bytes: u128::from_le_bytes(padded),
             mask: u128::from_le_bytes(mask),
-            len: prefix.len(),
+            len: prefix.len() as u8,
         })
     }
 
-    /// Appends the prefix and the first `length` bytes of `padded` to `out`.
+    /// Writes the prefix, the first `length` bytes of `padded` and a newline. Returns their length.
     #[inline(always)]
-    pub(crate) fn append_with(&self, padded: &[u8; WINDOW], length: usize, out: &mut Vec<u8>) {
-        let start = out.len() + self.len;
-        out.extend_from_slice(&self.bytes.to_le_bytes());
-        out.truncate(start);
-        out.extend_from_slice(padded);
-        out.truncate(start + length);
+    pub(crate) fn write_line(
+        &self,
+        padded: &[u8; WINDOW],
+        length: usize,
+        out: &mut [u8; 3 * WINDOW],
+    ) -> usize {
+        let start = usize::from(self.len);
+        out[..16].copy_from_slice(&self.bytes.to_le_bytes());
+        out[start..][..WINDOW].copy_from_slice(padded);
+        out[start + length] = b'\n';
+        start + length + 1
     }
 
-    /// Returns what follows the prefix. `None` also if the input is shorter than the padding.
+    /// Returns what follows the prefix in a line. `None` also if the input is shorter than the padding.
     #[inline(always)]
-    fn strip<'input>(&self, line: Line<'input>) -> Option<&'input [u8]> {
-        let matches = u128::from_le_bytes(*line.input.first_chunk()?) & self.mask == self.bytes;
-        line.input.get(self.len..line.length).filter(|_| matches)
+    fn strip<'input>(&self, input: &'input [u8], line: Range<usize>) -> Option<&'input [u8]> {
+        let first = input.get(line.start..)?.first_chunk()?;
+        if u128::from_le_bytes(*first) & self.mask != self.bytes {
+            return None;
+        }
+        input.get(line.start + usize::from(self.len)..line.end)
     }
 }
 
-/// Returns the position of the first newline, or at least [`WINDOW`] if there is none. The compiler
-/// turns this form into five vector instructions for every 16 bytes, without a branch.
+/// Returns a bit for each byte of `block` that is a newline. The compiler turns this form into two
+/// vector instructions for every 16 bytes.
 #[inline(always)]
-fn newline_in_window(window: &[u8; WINDOW]) -> usize {
-    // The sum is 127 for a newline, and has its highest bit set for any other byte.
-    let position = |at: usize| (window[at] ^ b'\n').saturating_add(127) ^ (127 ^ at as u8);
-    let positions: [u8; WINDOW] = core::array::from_fn(position);
-    positions.into_iter().fold(u8::MAX, u8::min).into()
+fn newlines_in(block: &[u8; 64]) -> u64 {
+    let mut newlines = 0;
+    for (index, chunk) in block.as_chunks::<16>().0.iter().enumerate() {
+        let mut bits = 0;
+        for (at, byte) in chunk.iter().enumerate() {
+            bits |= u16::from(*byte == b'\n') << at;
+        }
+        newlines |= u64::from(bits) << (16 * index);
+    }
+    newlines
 }

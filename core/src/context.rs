@@ -1,6 +1,6 @@
 //! What a protocol can ask of its node: sending, replying, storing and the like.
 
-use crate::batch::{Line, WINDOW};
+use crate::batch::{Source, WINDOW};
 use crate::clients::Clients;
 use crate::error_code::ErrorCode;
 use crate::event::NodeEvent;
@@ -28,8 +28,7 @@ pub struct Context<'a, E> {
     pub(crate) mesh: &'a mut Mesh,
     pub(crate) clients: &'a mut Clients,
     pub(crate) volumes: &'a mut Volumes,
-    /// Empty outside a batch.
-    pub(crate) line: Line<'a>,
+    pub(crate) source: Source<'a>,
 }
 
 impl<'a, E> Context<'a, E> {
@@ -136,22 +135,23 @@ impl<'a, E> Context<'a, E> {
     #[inline(always)]
     pub fn broadcast(&mut self, body: &[u8]) {
         self.out.counters.broadcasts += 1;
-        // A part of a line need not be searched for a newline.
-        if self.line.input_from(body).is_some() {
+        // A part of a command need not be searched for a newline.
+        if body.is_empty() || !self.source.is_in_command(body) {
+            return self.mesh.broadcast_any(self.out, body);
+        }
+        let padded = self.padded(body);
+        if !padded.is_some_and(|padded| self.mesh.broadcast_short(self.out, padded, body.len())) {
             self.mesh.check_body(body);
-            self.mesh.broadcast(self.out, body, self.padded(body));
-        } else {
-            self.mesh.broadcast_any(self.out, body);
+            self.mesh.broadcast(self.out, body);
         }
     }
 
-    /// Returns `text` with the bytes that follow it, if it is a short part of the current line of a
+    /// Returns `text` with the bytes that follow it, if it is a short part of a
     /// [batch](crate::Batch). Copying this fixed size is faster than copying `text`.
     #[inline(always)]
     #[must_use]
     pub fn padded(&self, text: &[u8]) -> Option<&'a [u8; WINDOW]> {
-        let window = self.line.input_from(text)?.first_chunk()?;
-        (text.len() <= WINDOW).then_some(window)
+        self.source.padded(text)
     }
 
     /// Sends `body` to one peer, in order with the broadcasts. Does nothing if the peer is down,

@@ -18,6 +18,7 @@ mod resume;
 mod send;
 mod suspension;
 
+use self::lines::Batched;
 use crate::batch::Prefix;
 use crate::config::{Config, Limits, SETTLED, Times};
 use crate::direct::DirectLog;
@@ -213,6 +214,7 @@ pub(crate) struct Mesh {
     /// What this server's messages begin with, and the same for batches, unless it is too long.
     prefix: Vec<u8>,
     padded_prefix: Option<Prefix>,
+    batched: Batched,
     ping: Vec<u8>,
     rng: Rng,
     /// Whether the server has left the grid and makes no more links.
@@ -275,6 +277,7 @@ impl Mesh {
             dialled_up: 0,
             prefix: wire::prefix(wire_options.word, config.id),
             padded_prefix: Prefix::new(&wire::prefix(wire_options.word, config.id)),
+            batched: Batched::default(),
             ping: wire::ping(config.id),
             rng: Rng::new(config.seed ^ u64::from(config.id).rotate_left(32)),
             left: false,
@@ -546,6 +549,7 @@ impl Mesh {
 
     /// Ends a link. `gone` means that the driver has already reported its end.
     pub(crate) fn end(&mut self, out: &mut Outputs, conn: Conn, reason: CloseReason, gone: bool) {
+        self.settle_batch();
         let Some(link) = self.links[conn.slot()].take() else {
             return;
         };

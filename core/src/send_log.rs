@@ -5,7 +5,10 @@
 use crate::batch::{Prefix, WINDOW};
 use crate::config::ACK_EVERY;
 use alloc::collections::VecDeque;
+use alloc::vec;
 use alloc::vec::Vec;
+use core::hash::{Hash, Hasher};
+use core::mem;
 
 /// The size of a block in bytes.
 pub(crate) const BLOCK: usize = 64 << 10;
@@ -15,17 +18,34 @@ const SPARES: usize = 2 * ACK_EVERY as usize / BLOCK;
 
 /// A byte log whose beginning is freed. Offsets count from the first byte of the incarnation (one
 /// run of a server).
-#[derive(Clone, Debug, Default, Hash)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct SendLog {
-    /// All blocks but the last are full.
+    /// The full blocks.
     blocks: VecDeque<Vec<u8>>,
-    /// Empty blocks kept for reuse. If freed, they would go back to the kernel, and cause page
+    /// The block after them. The first grows as needed, because most idle servers send little.
+    last: Vec<u8>,
+    /// How many of its bytes are used.
+    filled: usize,
+    /// Blocks kept for reuse. If freed, they would go back to the kernel, and cause page
     /// faults again a moment later.
     spares: Vec<Vec<u8>>,
     /// The offset of the first block's first byte.
     base: u64,
     start: u64,
     end: u64,
+}
+
+impl Hash for SendLog {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        (
+            &self.blocks,
+            &self.last[..self.filled],
+            self.base,
+            self.start,
+            self.end,
+        )
+            .hash(state);
+    }
 }
 
 impl SendLog {
@@ -61,32 +81,28 @@ impl SendLog {
         padded: &[u8; WINDOW],
         length: usize,
     ) -> bool {
-        let has_room = |block: &&mut Vec<u8>| block.len() + 2 * WINDOW <= BLOCK;
-        let Some(block) = self.blocks.back_mut().filter(has_room) else {
+        let Some(room) = self.last[self.filled..].first_chunk_mut() else {
             return false;
         };
-        let before = block.len();
-        prefix.append_with(padded, length, block);
-        block.push(b'\n');
-        self.end += (block.len() - before) as u64;
+        let written = prefix.write_line(padded, length, room);
+        self.filled += written;
+        self.end += written as u64;
         true
     }
 
     pub(crate) fn append(&mut self, mut bytes: &[u8]) {
         self.end += bytes.len() as u64;
         while !bytes.is_empty() {
-            let room = self.blocks.back().map_or(0, |block| BLOCK - block.len());
-            if room == 0 {
-                // The first block grows as needed, because most idle servers send little.
-                let start = if self.blocks.is_empty() { 0 } else { BLOCK };
-                let block = self.spares.pop();
-                self.blocks
-                    .push_back(block.unwrap_or_else(|| Vec::with_capacity(start)));
-                continue;
+            let filled = BLOCK.min(self.filled + bytes.len());
+            if self.last.len() < filled {
+                self.last.resize(filled.next_power_of_two(), 0);
             }
-            let (now, later) = bytes.split_at(room.min(bytes.len()));
-            if let Some(block) = self.blocks.back_mut() {
-                block.extend_from_slice(now);
+            let (now, later) = bytes.split_at(filled - self.filled);
+            self.last[self.filled..filled].copy_from_slice(now);
+            self.filled = filled % BLOCK;
+            if filled == BLOCK {
+                let empty = self.spares.pop().unwrap_or_else(|| vec![0; BLOCK]);
+                self.blocks.push_back(mem::replace(&mut self.last, empty));
             }
             bytes = later;
         }
@@ -101,8 +117,12 @@ impl SendLog {
     /// Returns the first contiguous chunk from `offset`; empty at the end of the log and beyond.
     pub(crate) fn chunk(&self, offset: u64) -> &[u8] {
         let from = (offset - self.base) as usize;
-        let block = self.blocks.get(from / BLOCK);
-        block.and_then(|b| b.get(from % BLOCK..)).unwrap_or(&[])
+        let index = (from / BLOCK).min(self.blocks.len());
+        let block = self
+            .blocks
+            .get(index)
+            .map_or(&self.last[..self.filled], Vec::as_slice);
+        block.get(from - index * BLOCK..).unwrap_or(&[])
     }
 
     /// Returns whether a block ends between two offsets, or at the later one.
@@ -114,13 +134,10 @@ impl SendLog {
     pub(crate) fn trim(&mut self, offset: u64) {
         self.start = self.start.max(offset);
         if offset == self.end {
-            // One empty block remains, so that the next broadcast needs no allocation.
-            while self.blocks.len() > 1 {
+            while !self.blocks.is_empty() {
                 self.recycle_first();
             }
-            if let Some(block) = self.blocks.front_mut() {
-                block.clear();
-            }
+            self.filled = 0;
             self.base = self.end;
         }
         while self.base + BLOCK as u64 <= offset {
@@ -130,10 +147,9 @@ impl SendLog {
     }
 
     fn recycle_first(&mut self) {
-        if let Some(mut block) = self.blocks.pop_front()
+        if let Some(block) = self.blocks.pop_front()
             && self.spares.len() < SPARES
         {
-            block.clear();
             self.spares.push(block);
         }
     }
@@ -147,7 +163,6 @@ impl SendLog {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use alloc::vec;
 
     fn read(log: &SendLog, mut offset: u64) -> Vec<u8> {
         let mut out = vec![];
@@ -204,7 +219,7 @@ mod tests {
         log.append(b"x");
         assert_eq!(log.chunk(BLOCK as u64), b"x");
         log.trim(BLOCK as u64);
-        assert_eq!((log.retained(), log.blocks.len()), (1, 1));
+        assert_eq!((log.retained(), log.blocks.len()), (1, 0));
         assert_eq!(log.chunk(BLOCK as u64), b"x");
     }
 }

@@ -10,6 +10,14 @@ use crate::outputs::Outputs;
 use crate::wire::{self, Line};
 use chatroom_machine::Conn;
 
+/// Messages that their link has yet to count. A batch does not look the link up for each.
+#[derive(Clone, Debug, Default, Hash)]
+pub(super) struct Batched {
+    slot: usize,
+    count: u64,
+    bytes: u64,
+}
+
 impl Mesh {
     /// Handles one line. Returns the message that it carries, if any; its body is empty if the real
     /// one follows as a frame. `is_clean` returns whether the line is known to be valid UTF-8.
@@ -50,24 +58,36 @@ impl Mesh {
             conn,
             prefix: Prefix::new(&link.expected_prefix)?,
             longest: self.limits.message(),
-            rest: &bytes[..before_ack.min(bytes.len() as u64) as usize],
+            input: &bytes[..before_ack.min(bytes.len() as u64) as usize],
+            used: 0,
             fault: None,
         })
     }
 
-    /// Counts a message that took `length` bytes on the link. Returns whether an acknowledgement is
-    /// due.
-    #[inline]
-    pub(crate) fn count_received(&mut self, conn: Conn, length: usize) -> bool {
-        self.links[conn.slot()].as_mut().is_some_and(|link| {
-            link.received.count += 1;
-            link.received.offset += length as u64;
-            link.received.offset >= link.ack_at
-        })
+    /// Counts a message of a batch that took `length` bytes on the link.
+    #[inline(always)]
+    pub(crate) const fn count_batched(&mut self, conn: Conn, length: usize) {
+        self.batched.slot = conn.slot();
+        self.batched.count += 1;
+        self.batched.bytes += length as u64;
+    }
+
+    /// Adds the messages of the current batch to their link. Due when the batch or a link ends.
+    pub(crate) fn settle_batch(&mut self) {
+        let Batched { slot, count, bytes } = core::mem::take(&mut self.batched);
+        if let Some(Some(link)) = self.links.get_mut(slot) {
+            link.received.count += count;
+            link.received.offset += bytes;
+        }
     }
 
     fn receive(&mut self, out: &mut Outputs, conn: Conn, length: usize) {
-        if self.count_received(conn, length) {
+        let Some(link) = &mut self.links[conn.slot()] else {
+            return;
+        };
+        link.received.count += 1;
+        link.received.offset += length as u64;
+        if link.received.offset >= link.ack_at {
             self.acknowledge(out, conn);
         }
     }

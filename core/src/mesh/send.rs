@@ -27,14 +27,8 @@ impl Mesh {
     /// Sends `body` to every peer that is up. If sessions resume, it is also retained for peers
     /// whose link broke.
     ///
-    /// `body` is [encoded](Self::encode), and `padded` as in [`Context`](crate::Context::padded).
-    #[inline(always)]
-    pub(crate) fn broadcast(
-        &mut self,
-        out: &mut Outputs,
-        body: &[u8],
-        padded: Option<&[u8; WINDOW]>,
-    ) {
+    /// `body` is [encoded](Self::encode).
+    pub(crate) fn broadcast(&mut self, out: &mut Outputs, body: &[u8]) {
         if out.dropped.is_some() {
             self.drop_broadcast(out, body);
         }
@@ -47,11 +41,7 @@ impl Mesh {
         if self.lagging == 0 {
             self.slowest = start;
         }
-        let short = self.padded_prefix.as_ref().zip(padded);
-        if !short.is_some_and(|(prefix, padded)| self.log.append_short(prefix, padded, body.len()))
-        {
-            self.log.append_line(&self.prefix, body);
-        }
+        self.log.append_line(&self.prefix, body);
         if self.lagging != self.up {
             self.wake_streams(out, start);
         }
@@ -62,10 +52,30 @@ impl Mesh {
         }
     }
 
+    /// Broadcasts the first `length` bytes of `padded`, and returns true, if all that
+    /// [`broadcast`](Self::broadcast) would do is append them to the log.
+    #[inline(always)]
+    pub(crate) fn broadcast_short(
+        &mut self,
+        out: &Outputs,
+        padded: &[u8; WINDOW],
+        length: usize,
+    ) -> bool {
+        let queued = self.log.retained() as usize + self.unicast;
+        let is_done = self.lagging == self.up
+            && self.up > 0
+            && out.dropped.is_none()
+            && queued + 2 * WINDOW <= self.limits.lag
+            && (self.padded_prefix.as_ref())
+                .is_some_and(|prefix| self.log.append_short(prefix, padded, length));
+        self.count += u64::from(is_done);
+        is_done
+    }
+
     /// Encodes and broadcasts `body`.
     pub(crate) fn broadcast_any(&mut self, out: &mut Outputs, body: &[u8]) {
         let body = self.encode(body);
-        self.broadcast(out, &body, None);
+        self.broadcast(out, &body);
     }
 
     /// Wakes the links that had sent everything before the broadcast at `start`.

@@ -1,7 +1,7 @@
 //! Detects methods that a protocol overrides without setting the constant that enables them.
 
 use super::Node;
-use crate::batch::Line;
+use crate::batch::Source;
 use crate::config::Config;
 use crate::context::Context;
 use crate::events::Events;
@@ -71,7 +71,7 @@ impl<P: Protocol> Node<P> {
         let inner = &mut self.inner;
         inner.out.ran_default_method = false;
         let mut cx = Context {
-            line: Line::default(),
+            source: Source::default(),
             out: &mut inner.out,
             events: &mut Events::new(),
             mesh: &mut inner.mesh,

@@ -25,7 +25,7 @@ impl AnyNode<'_> {
         match receiver {
             Receiver::Peer(peer, conn) => self.mesh.release(&mut self.out, peer, conn, &bytes),
             Receiver::Stream(peer) => self.mesh.send(&mut self.out, peer, &bytes),
-            Receiver::All => self.mesh.broadcast(&mut self.out, &bytes, None),
+            Receiver::All => self.mesh.broadcast(&mut self.out, &bytes),
             Receiver::Client(conn) => self.clients.release(&mut self.out, conn, &bytes),
             Receiver::Own => self.deliver_own(&bytes),
             Receiver::Log => {

@@ -1,7 +1,7 @@
 //! A [`Protocol`] as a trait object, through which the node's logic calls it.
 
 use super::tracked::Tracked;
-use crate::batch::{Batch, Line, Lines};
+use crate::batch::{Batch, Lines, Source};
 use crate::clients::{Clients, SlotRequest};
 use crate::config::Limits;
 use crate::context::Context;
@@ -65,7 +65,7 @@ impl<'action> Layers<'action> {
             mesh: self.mesh,
             clients: self.clients,
             volumes: self.volumes,
-            line: Line::default(),
+            source: Source::default(),
         }
     }
 }

@@ -149,9 +149,9 @@ impl AnyNode<'_> {
     /// encoding must have been validated. Returns the reason if the protocol rejects one.
     fn read_batch(&mut self, conn: Conn, bytes: &mut &[u8]) -> Option<CloseReason> {
         let mut batch = self.mesh.batch(conn, bytes)?;
-        let offered = batch.rest.len();
         self.with(|protocol, cx| protocol.batch(cx, Lines::Messages(&mut batch)));
-        *bytes = &bytes[offered - batch.rest.len()..];
+        self.mesh.settle_batch();
+        *bytes = &bytes[batch.used..];
         batch.fault
     }
 }

@@ -275,11 +275,12 @@ impl AnyNode<'_> {
             client: conn,
             rights,
             longest: self.clients.longest(),
-            rest,
+            input: rest,
+            used: 0,
         };
         self.with(|protocol, cx| protocol.batch(cx, Lines::Commands(&mut batch)));
         self.dispatch();
-        rest.len() - batch.rest.len()
+        batch.used
     }
 
     /// Handles one line or frame of a client. Returns false if the client must get a connection

@@ -90,7 +90,7 @@ impl Entry {
 pub(crate) struct History {
     /// The notifications; a ring buffer once there are [`HISTORY`] of them.
     entries: Vec<Entry>,
-    /// The index of the next entry, which replaces the oldest one.
+    /// The index after the newest entry.
     next: usize,
 }
 
@@ -105,13 +105,19 @@ impl History {
         let entry = Entry::new(notification);
         match self.entries.get_mut(self.next) {
             Some(oldest) => *oldest = entry,
-            None => self.entries.push(entry),
+            None => self.push_at_end(entry),
         }
-        self.next = if self.next == HISTORY - 1 {
-            0
+        self.next += 1;
+    }
+
+    #[cold]
+    fn push_at_end(&mut self, entry: Entry) {
+        if self.next < HISTORY {
+            self.entries.push(entry);
         } else {
-            self.next + 1
-        };
+            self.next = 0;
+            self.entries[0] = entry;
+        }
     }
 
     /// Returns the last `count` lines, or as many of them as fit into `bytes`. `log` must end with

@@ -11,7 +11,7 @@
 mod block;
 
 use alloc::vec::Vec;
-use block::{Block, Storage};
+use block::Block;
 use chatroom_machine::{Memory, PAGES_SIZE};
 use core::hash::{Hash, Hasher};
 
@@ -21,14 +21,19 @@ const SMALL: usize = 64 << 10;
 /// The size of later blocks in bytes. The small blocks add up to one large block, so allocating a
 /// large block at most doubles the log's memory.
 const LARGE: usize = PAGES_SIZE;
+/// How many bytes of short messages are collected before they go to a block.
+const TAIL: usize = 1 << 10;
 
-/// Messages joined by commas, in blocks that are never reallocated once full.
+/// Messages, each followed by a comma, in blocks that are never reallocated once full.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Log {
     blocks: Vec<Block>,
-    len: u64,
-    /// The length of the log, in bytes, at which the last block is full.
+    /// The number of bytes in the blocks.
+    stored: u64,
+    /// The number of bytes at which the last block is full.
     capacity: u64,
+    /// What follows the blocks. Appending here needs no call into the driver's pages.
+    tail: Vec<u8>,
     count: u64,
     /// The driver's allocator for large blocks. Without one, they come from the heap.
     memory: Option<Memory>,
@@ -41,6 +46,7 @@ impl Hash for Log {
         for block in &self.blocks {
             block.bytes().hash(state);
         }
+        self.tail.hash(state);
     }
 }
 
@@ -49,9 +55,9 @@ impl Log {
         self.memory = Some(memory);
     }
 
-    /// Returns the size in bytes, commas included.
+    /// Returns the size in bytes, with the commas between the messages.
     pub(crate) const fn len(&self) -> u64 {
-        self.len
+        self.len_with(&[]).saturating_sub(1)
     }
 
     /// Returns the number of messages.
@@ -61,50 +67,44 @@ impl Log {
 
     /// Returns the size in bytes that the log would have after appending `payload`.
     pub(crate) const fn len_with(&self, payload: &[u8]) -> u64 {
-        self.len + payload.len() as u64 + (self.count > 0) as u64
+        self.stored + (self.tail.len() + payload.len()) as u64
     }
 
     /// Appends a message. `padded` is the message and some more bytes, which are faster to copy.
     #[inline(always)]
     pub(crate) fn append(&mut self, payload: &[u8], padded: Option<&[u8; 128]>) {
-        let Some(block) = self.blocks.last_mut() else {
-            return self.append_across_blocks(payload);
-        };
-        match block.free() {
-            [comma, free @ ..] if payload.len() <= free.len() => {
-                *comma = b',';
-                match padded.zip(free.first_chunk_mut()) {
-                    Some((padded, free)) => *free = *padded,
-                    None => free[..payload.len()].copy_from_slice(payload),
-                }
-            }
-            _ => return self.append_across_blocks(payload),
-        }
-        block.len += 1 + payload.len();
-        self.len += 1 + payload.len() as u64;
         self.count += 1;
+        let end = self.tail.len() + payload.len();
+        match padded {
+            Some(padded) if end < TAIL => self.tail.extend_from_slice(padded),
+            None if end < TAIL => self.tail.extend_from_slice(payload),
+            Some(_) | None => self.append_to_blocks(payload),
+        }
+        self.tail.truncate(end);
+        self.tail.push(b',');
     }
 
+    /// Leaves the tail empty.
     #[cold]
-    fn append_across_blocks(&mut self, payload: &[u8]) {
-        if self.count > 0 {
-            self.push(b",");
-        }
+    fn append_to_blocks(&mut self, payload: &[u8]) {
+        let mut tail = core::mem::take(&mut self.tail);
+        self.push(&tail);
         self.push(payload);
-        self.count += 1;
+        tail.clear();
+        self.tail = tail;
     }
 
     fn push(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
-            if self.len == self.capacity {
+            if self.stored == self.capacity {
                 self.add_block();
             }
-            let room = (self.capacity - self.len) as usize;
+            let room = (self.capacity - self.stored) as usize;
             let (now, later) = bytes.split_at(room.min(bytes.len()));
             if let Some(block) = self.blocks.last_mut() {
                 block.append(now);
             }
-            self.len += now.len() as u64;
+            self.stored += now.len() as u64;
             bytes = later;
         }
     }
@@ -139,9 +139,12 @@ impl Log {
     /// be within the log.
     pub(crate) fn chunk(&self, from: u64, to: u64) -> &[u8] {
         let length = (to - from) as usize;
+        if let Some(at) = from.checked_sub(self.stored) {
+            return &self.tail[at as usize..][..length];
+        }
         let block = self.blocks.get((from / SMALL as u64) as usize);
-        match block.map(|block| &block.storage) {
-            Some(Storage::Heap(block)) if from < LARGE as u64 => {
+        match block.map(Block::bytes) {
+            Some(block) if from < LARGE as u64 => {
                 let rest = &block[from as usize % SMALL..];
                 &rest[..length.min(rest.len())]
             }
@@ -161,6 +164,7 @@ impl Log {
 
 #[cfg(test)]
 mod tests {
+    use super::block::Storage;
     use super::*;
     use crate::{ChatServer, Config};
     use alloc::boxed::Box;
@@ -265,7 +269,7 @@ mod tests {
         let mut log = Log::default();
         log.use_memory(|| panic!("a large block"));
         log.append(b"first", None);
-        assert!(matches!(&log.blocks[0].storage, Storage::Heap(first) if first.capacity() < 64));
+        assert!(log.blocks.is_empty() && log.tail.capacity() < 64);
         while log.len_with(&[0; 999]) <= LARGE as u64 {
             log.append(&[0; 999], None);
             assert!(log.capacity < log.len() + SMALL as u64);

@@ -1,7 +1,6 @@
 //! A block of the log, either on the heap or in pages that the driver provides.
 
 use alloc::boxed::Box;
-use alloc::vec;
 use alloc::vec::Vec;
 use chatroom_machine::{PAGES_SIZE, Pages};
 use core::fmt;
@@ -9,11 +8,10 @@ use core::fmt;
 pub(super) struct Block {
     pub(super) storage: Storage,
     /// The number of bytes in use, from the start of the block.
-    pub(super) len: usize,
+    len: usize,
 }
 
 pub(super) enum Storage {
-    /// A heap buffer, which grows to the next power of two when needed.
     Heap(Vec<u8>),
     Pages(Box<dyn Pages>),
 }
@@ -21,7 +19,7 @@ pub(super) enum Storage {
 impl Block {
     /// Returns an empty block with room for `size` bytes.
     pub(super) fn heap(size: usize) -> Self {
-        let storage = Storage::Heap(vec![0; size]);
+        let storage = Storage::Heap(Vec::with_capacity(size));
         Self { storage, len: 0 }
     }
 
@@ -37,28 +35,18 @@ impl Block {
 
     pub(super) fn bytes(&self) -> &[u8] {
         match &self.storage {
-            Storage::Heap(bytes) => &bytes[..self.len],
+            Storage::Heap(bytes) => bytes,
             Storage::Pages(pages) => &pages.bytes()[..self.len],
-        }
-    }
-
-    /// Returns the bytes that are not used yet.
-    pub(super) fn free(&mut self) -> &mut [u8] {
-        match &mut self.storage {
-            Storage::Heap(bytes) => &mut bytes[self.len..],
-            Storage::Pages(pages) => &mut pages.bytes_mut()[self.len..],
         }
     }
 
     /// Appends `bytes`. The caller must ensure that they fit within the block's final size.
     pub(super) fn append(&mut self, bytes: &[u8]) {
         let end = self.len + bytes.len();
-        if let Storage::Heap(heap) = &mut self.storage
-            && heap.len() < end
-        {
-            heap.resize(end.next_power_of_two(), 0);
+        match &mut self.storage {
+            Storage::Heap(heap) => heap.extend_from_slice(bytes),
+            Storage::Pages(pages) => pages.bytes_mut()[self.len..end].copy_from_slice(bytes),
         }
-        self.free()[..bytes.len()].copy_from_slice(bytes);
         self.len = end;
     }
 }
