@@ -22,6 +22,7 @@ pub(crate) fn keeps_order<P: AnyChat>(grid: &mut Grid<P>, steps: &[Step]) -> Ver
     history.check(grid)?;
     (0..grid.size()).try_for_each(|server| reaches_all(grid, server))?;
     history.check(grid)?;
+    grid.check_links()?;
     (0..grid.size()).try_for_each(|server| {
         let seen = &history.logs[&(server, grid.last_sent[server].incarnation)];
         ensure(

@@ -3,7 +3,7 @@
 //! An *incarnation* is one run of a server's process.
 
 use chatroom_chat::{Chat, ChatEvent, Config, Options};
-use chatroom_core::{Node, NodeEvent, Protocol};
+use chatroom_core::{CloseReason, Node, NodeEvent, Protocol};
 use chatroom_test_drivers::{Net, Other};
 use proptest::prelude::*;
 use proptest::test_runner::{TestError, TestRunner};
@@ -249,6 +249,24 @@ impl<P: AnyChat> Grid<P> {
             }
         }
         reported
+    }
+
+    /// Checks that no server has ended a link because of what its peer sent. Resuming would hide that.
+    pub(crate) fn check_links(&self) -> Verdict {
+        use CloseReason::{Malformed, NotUtf8, OtherId, OutsideGrid, TooLong};
+        for (server, events) in self.net.events.iter().enumerate() {
+            for event in events {
+                if let NodeEvent::Down { reason, .. } | NodeEvent::Closed { reason, .. } = event
+                    && matches!(
+                        reason,
+                        Malformed | NotUtf8 | OtherId | OutsideGrid | TooLong
+                    )
+                {
+                    return Err(format!("server {server} has ended a link: {reason:?}"));
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Lets a server's client send a line, which the server reads in a later step.
