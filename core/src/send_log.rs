@@ -205,7 +205,7 @@ mod tests {
         assert_eq!(log.spares.len(), SPARES);
         let from = log.end();
         log.append(&vec![2; 3 * BLOCK]);
-        assert_eq!(log.spares.len(), SPARES - 2);
+        assert_eq!(log.spares.len(), SPARES - 3);
         assert!(read(&log, from) == vec![2; 3 * BLOCK]);
         log.free_spares();
         assert!(log.spares.is_empty());
