@@ -107,3 +107,14 @@ impl DirectLog {
         }
     }
 }
+
+#[test]
+fn an_acknowledgement_frees_only_the_lines_before_it() {
+    let mut log = DirectLog::EMPTY;
+    log.push(10, b"one\n".into());
+    let cost_of_one = log.cost();
+    log.push(10, b"two\n".into());
+    log.discard_before(14);
+    assert_eq!(log.cost(), cost_of_one);
+    assert_eq!([13, 14].map(|at| log.log_offset(at)), [None, Some(10)]);
+}

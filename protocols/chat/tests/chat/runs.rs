@@ -90,6 +90,7 @@ fn command() -> impl Strategy<Value = Vec<u8>> {
         60 => (120..140usize).prop_map(broadcast),
         20 => (140..MAX_TEXT).prop_map(broadcast),
         4 => (MAX_TEXT..MAX_TEXT + 100).prop_map(broadcast),
+        4 => "broadcast x {1000,1200}\n".prop_map(String::into_bytes),
         10 => "(alive|get|watch 3| broadcast indented)\n".prop_map(String::into_bytes),
         10 => "(broadcast|broadcast |broadcast \u{b}|broadcasts x|)\n".prop_map(String::into_bytes),
         2 => Just(b"broadcast not UTF-8: \xff\n".to_vec()),
