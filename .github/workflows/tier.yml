@@ -53,12 +53,8 @@ jobs:
         with:
           path: |
             /usr/local/cargo/registry
-            target/*/.fingerprint
             target/*/build
-            target/*/deps
-            target/beside/debug/.fingerprint
             target/beside/debug/build
-            target/beside/debug/deps
           key: ${{ github.workflow }}-rust-1.100-${{ hashFiles('Cargo.lock', 'Cargo.toml') }}
           restore-keys: ${{ github.workflow }}-rust-1.100-
       - name: Run ${{ inputs.command }}
