@@ -20,7 +20,7 @@ use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use chatroom_machine::{Duration, Instant, Volume, VolumeKind};
-use core::fmt;
+use core::fmt::{self, Write};
 use core::str::FromStr;
 
 /// The volume in which a node stores its own epoch and its peers' disk versions. Its id follows
@@ -64,16 +64,6 @@ impl VersionReport {
     fn is_rolled_back(self, seen: DiskVersion) -> bool {
         let started_since = seen.epoch != self.current.epoch;
         started_since && self.recovered.is_some_and(|recovered| seen > recovered)
-    }
-}
-
-impl fmt::Display for VersionReport {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/", self.current)?;
-        match self.recovered {
-            Some(recovered) => recovered.fmt(f),
-            None => f.write_str("-"),
-        }
     }
 }
 
@@ -180,9 +170,11 @@ impl RollbackDetector {
 
     /// Encodes the state to persist: the grid's size, the epoch, the peers' versions and any gap.
     pub(crate) fn record(&self) -> String {
-        let mut record = format!("servers={} epoch={}", self.servers, self.epoch);
-        for (id, disk_version) in &self.peers {
-            record += &format!(" {id}={disk_version}");
+        let mut record = String::with_capacity(128);
+        // Writing to a string does not fail.
+        let _ = write!(record, "servers={} epoch={}", self.servers, self.epoch);
+        for (id, DiskVersion { epoch, records }) in &self.peers {
+            let _ = write!(record, " {id}={epoch}.{records}");
         }
         if let Some(after) = self.recovered.filter(|_| self.detected_by.is_some()) {
             let gap = self.gap.unwrap_or(Gap {

@@ -240,10 +240,12 @@ pub(crate) fn push_hello(out: &mut Vec<u8>, hello: &Hello<'_>) {
         }
     }
     if let Some(report) = hello.disk_version {
-        out.extend_from_slice(format!(" age={report}").as_bytes());
+        out.extend_from_slice(b" age=");
+        push_report(out, report);
     }
     if let Some(disk_version) = hello.seen {
-        out.extend_from_slice(format!(" seen={disk_version}").as_bytes());
+        out.extend_from_slice(b" seen=");
+        push_version(out, disk_version);
     }
     if let Some(name) = hello.grid {
         out.extend_from_slice(b" grid=");
@@ -262,6 +264,30 @@ pub(crate) fn push_hello(out: &mut Vec<u8>, hello: &Hello<'_>) {
         }
     }
     out.push(b'\n');
+}
+
+/// Returns `age CURRENT/RECOVERED` with its newline.
+pub(crate) fn age(report: VersionReport) -> Vec<u8> {
+    let mut line = Vec::with_capacity(64);
+    line.extend_from_slice(b"age ");
+    push_report(&mut line, report);
+    line.push(b'\n');
+    line
+}
+
+fn push_report(out: &mut Vec<u8>, report: VersionReport) {
+    push_version(out, report.current);
+    out.push(b'/');
+    match report.recovered {
+        Some(recovered) => push_version(out, recovered),
+        None => out.push(b'-'),
+    }
+}
+
+fn push_version(out: &mut Vec<u8>, version: DiskVersion) {
+    push_number(out, version.epoch);
+    out.push(b'.');
+    push_number(out, version.records);
 }
 
 /// Appends `from COUNT OFFSET` with its newline.

@@ -7,6 +7,7 @@ use chatroom_storage::{BLOCK_SIZE, Disk};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fmt;
+use std::ops::Range;
 use std::rc::Rc;
 
 /// The minimum latency of a commit (a batch of writes and its sync) on a healthy disk, and the
@@ -64,9 +65,9 @@ impl std::error::Error for DiskError {}
 struct Image {
     files: Vec<Content>,
     /// The files that a process sees.
-    names: BTreeMap<String, usize>,
+    names: BTreeMap<Name, usize>,
     /// The files that survive a power cut.
-    durable: BTreeMap<String, usize>,
+    durable: BTreeMap<Name, usize>,
     /// The changes to `names` that `durable` does not contain yet.
     changes: Vec<NameChange>,
     full: bool,
@@ -85,8 +86,12 @@ struct Image {
     drawn: u64,
     choice: Option<Choice>,
     /// The latest disk image, from which a rollback restores the files.
-    copy: Option<BTreeMap<String, Vec<u8>>>,
+    copy: Option<BTreeMap<Name, Vec<u8>>>,
+    /// The last two names that were looked up, with their files: a segment and the extents take turns.
+    recent: [Option<(Name, usize)>; 2],
 }
+
+type Name = Rc<str>;
 
 #[derive(Debug, Default)]
 struct Content {
@@ -96,36 +101,33 @@ struct Content {
     durable: Vec<u8>,
     /// The changes to `bytes` that `durable` does not contain yet.
     changes: Vec<ByteChange>,
+    /// The bytes of those changes, one after the other.
+    unsynced: Vec<u8>,
     /// Whether a process created the file by continuing to write to one that was removed.
     is_lost: bool,
 }
 
 #[derive(Clone, Debug)]
 enum NameChange {
-    Link(String, usize),
-    Remove(String),
+    Link(Name, usize),
+    Remove(Name),
 }
 
-/// Bytes written at an offset.
+/// The offset in a file at which a range of its unsynced bytes was written.
 #[derive(Clone, Debug)]
-struct ByteChange(usize, Vec<u8>);
+struct ByteChange(usize, Range<usize>);
 
 fn write(bytes: &mut Vec<u8>, offset: usize, new: &[u8]) {
-    let end = offset + new.len();
-    if bytes.len() < end {
-        bytes.resize(end, 0);
+    if bytes.len() < offset {
+        bytes.resize(offset, 0);
     }
-    bytes[offset..end].copy_from_slice(new);
-}
-
-impl ByteChange {
-    fn apply(&self, bytes: &mut Vec<u8>) {
-        write(bytes, self.0, &self.1);
-    }
+    let (over, beyond) = new.split_at(new.len().min(bytes.len() - offset));
+    bytes[offset..offset + over.len()].copy_from_slice(over);
+    bytes.extend_from_slice(beyond);
 }
 
 impl NameChange {
-    fn apply(&self, names: &mut BTreeMap<String, usize>) {
+    fn apply(&self, names: &mut BTreeMap<Name, usize>) {
         match self {
             Self::Link(name, file) => {
                 names.insert(name.clone(), *file);
@@ -144,11 +146,20 @@ impl Content {
         last.map_or(0, |at| at + 1)
     }
 
-    fn lose_power(&mut self, choice: Choice) {
-        let mut written = self.durable.clone();
-        for change in std::mem::take(&mut self.changes) {
-            change.apply(&mut written);
+    /// Applies the unsynced changes to `bytes`, and forgets them.
+    fn flush_to(&mut self, bytes: &mut Vec<u8>) {
+        for ByteChange(offset, range) in self.changes.drain(..) {
+            write(bytes, offset, &self.unsynced[range]);
         }
+        self.unsynced.clear();
+    }
+
+    fn lose_power(&mut self, choice: Choice) {
+        if self.changes.is_empty() {
+            return self.bytes.clone_from(&self.durable);
+        }
+        let mut written = self.durable.clone();
+        self.flush_to(&mut written);
         let old = self.durable.len();
         let new = written.len();
         // In half of the cases, everything or nothing survives.
@@ -190,14 +201,29 @@ impl Image {
         }
     }
 
+    /// Returns the name as it is stored, and the index of its file.
+    fn find(&mut self, name: &str) -> Result<&(Name, usize), DiskError> {
+        let has_name = |entry: &Option<(Name, usize)>| {
+            entry.as_ref().is_some_and(|(known, _)| **known == *name)
+        };
+        if !has_name(&self.recent[0]) {
+            self.recent.swap(0, 1);
+            if !has_name(&self.recent[0]) {
+                let found = self.names.get_key_value(name);
+                self.recent[0] = found.map(|(name, file)| (name.clone(), *file));
+            }
+        }
+        self.recent[0].as_ref().ok_or(DiskError::NoFile)
+    }
+
     fn file(&mut self, name: &str) -> Result<&mut Content, DiskError> {
-        let file = self.names.get(name).ok_or(DiskError::NoFile)?;
-        Ok(&mut self.files[*file])
+        let file = self.find(name)?.1;
+        Ok(&mut self.files[file])
     }
 
     /// Maps `number`, modulo the total stored size, to a file and an offset in it. `units` is 8 to
     /// count in bits and 1 to count in bytes. Temporary `.new` files are skipped.
-    fn locate(&self, number: u64, units: usize) -> Option<(String, usize)> {
+    fn locate(&self, number: u64, units: usize) -> Option<(Name, usize)> {
         let files = self
             .names
             .iter()
@@ -224,6 +250,10 @@ impl Image {
     }
 
     fn change(&mut self, change: NameChange) {
+        let (NameChange::Link(name, _) | NameChange::Remove(name)) = &change;
+        for entry in &mut self.recent {
+            entry.take_if(|(known, _)| known == name);
+        }
         change.apply(&mut self.names);
         self.changes.push(change);
     }
@@ -260,6 +290,7 @@ impl SimDisk {
             }
         }
         image.names.clone_from(&image.durable);
+        image.recent = Default::default();
     }
 
     /// Returns the latency of a commit that begins now: 50 to 500 µs, plus any slow-disk delay.
@@ -301,6 +332,7 @@ impl SimDisk {
         let image = &mut *self.0.borrow_mut();
         image.files.clear();
         image.names.clear();
+        image.recent = Default::default();
         image.durable.clear();
         image.changes.clear();
     }
@@ -424,7 +456,13 @@ impl Disk for SimDisk {
     type Error = DiskError;
 
     fn list(&mut self) -> Result<Vec<String>, DiskError> {
-        Ok(self.0.borrow().names.keys().cloned().collect())
+        Ok(self
+            .0
+            .borrow()
+            .names
+            .keys()
+            .map(|name| name.to_string())
+            .collect())
     }
 
     fn read(&mut self, name: &str) -> Result<Vec<u8>, DiskError> {
@@ -433,16 +471,18 @@ impl Disk for SimDisk {
 
     fn write(&mut self, name: &str, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
         let mut image = self.0.borrow_mut();
-        if !image.names.contains_key(name) {
+        if image.find(name).is_err() {
             image.call()?;
             let file = image.files.len();
             image.files.push(Content {
                 is_lost: offset > 0,
                 ..Content::default()
             });
-            image.change(NameChange::Link(name.to_owned(), file));
+            image.change(NameChange::Link(name.into(), file));
         }
-        let grows = offset + bytes.len() as u64 > image.file(name)?.bytes.len() as u64;
+        let index = image.find(name)?.1;
+        let size = image.files[index].bytes.len();
+        let grows = offset + bytes.len() as u64 > size as u64;
         let mut failure = match image.call() {
             Err(dead) => Some(dead),
             Ok(()) => (image.full && grows).then_some(DiskError::Full),
@@ -454,19 +494,23 @@ impl Disk for SimDisk {
             bytes = &bytes[..usize::try_from(count).unwrap_or(0)];
         }
         let offset = usize::try_from(offset).unwrap_or(usize::MAX);
-        let free = image.free_space();
-        let file = image.file(name)?;
-        if let Some(free) = free.and_then(|free| usize::try_from(free).ok()) {
-            let fitting = file.bytes.len().saturating_sub(offset).saturating_add(free);
+        if let Some(free) = image
+            .free_space()
+            .and_then(|free| usize::try_from(free).ok())
+        {
+            let fitting = size.saturating_sub(offset).saturating_add(free);
             if fitting < bytes.len() {
                 bytes = &bytes[..fitting];
                 failure = failure.or(Some(DiskError::Full));
                 image.has_overflowed = true;
             }
         }
-        let file = image.file(name)?;
+        let file = &mut image.files[index];
         write(&mut file.bytes, offset, bytes);
-        file.changes.push(ByteChange(offset, bytes.to_vec()));
+        let start = file.unsynced.len();
+        file.unsynced.extend_from_slice(bytes);
+        file.changes
+            .push(ByteChange(offset, start..file.unsynced.len()));
         failure.map_or(Ok(()), Err)
     }
 
@@ -475,39 +519,39 @@ impl Disk for SimDisk {
         image.call()?;
         let fails = std::mem::take(&mut image.sync_fails);
         let file = image.file(name)?;
-        let changes = std::mem::take(&mut file.changes);
         if fails {
+            file.changes.clear();
             return Err(DiskError::SyncFailed);
         }
-        for change in changes {
-            change.apply(&mut file.durable);
-        }
+        let mut durable = std::mem::take(&mut file.durable);
+        file.flush_to(&mut durable);
+        file.durable = durable;
         Ok(())
     }
 
     fn rename(&mut self, from: &str, to: &str) -> Result<(), DiskError> {
         let mut image = self.0.borrow_mut();
         image.call()?;
-        let file = *image.names.get(from).ok_or(DiskError::NoFile)?;
+        let (from, file) = image.find(from)?.clone();
         // In this order, as a power cut may keep only the first change: the file then has both
         // names, rather than none.
-        image.change(NameChange::Link(to.to_owned(), file));
-        image.change(NameChange::Remove(from.to_owned()));
+        image.change(NameChange::Link(to.into(), file));
+        image.change(NameChange::Remove(from));
         Ok(())
     }
 
     fn remove(&mut self, name: &str) -> Result<(), DiskError> {
         let mut image = self.0.borrow_mut();
         image.call()?;
-        image.file(name)?;
-        image.change(NameChange::Remove(name.to_owned()));
+        let name = image.find(name)?.0.clone();
+        image.change(NameChange::Remove(name));
         Ok(())
     }
 
     fn sync_names(&mut self) -> Result<(), DiskError> {
         let image = &mut *self.0.borrow_mut();
         image.call()?;
-        for change in std::mem::take(&mut image.changes) {
+        for change in image.changes.drain(..) {
             change.apply(&mut image.durable);
         }
         Ok(())

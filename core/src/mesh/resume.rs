@@ -21,7 +21,6 @@ use crate::send_log::BLOCK;
 use crate::timers::Timer;
 use crate::warning::Warning;
 use crate::wire::{self, Hello, Position};
-use alloc::format;
 use alloc::vec::Vec;
 use chatroom_machine::{Conn, Instant};
 
@@ -38,7 +37,8 @@ impl Mesh {
                 .as_ref()
                 .is_some_and(|detector| !detector.has_epoch());
         }
-        let mut lines = self.ping.clone();
+        let mut lines = Vec::with_capacity(wire::MAX_CONTROL_LINE);
+        lines.extend_from_slice(&self.ping);
         if self.incarnation != 0 {
             let known = self
                 .peers
@@ -161,11 +161,11 @@ impl Mesh {
         let Some(report) = self.rollback.as_ref().map(RollbackDetector::report) else {
             return;
         };
-        let line = format!("age {report}\n");
+        let line = wire::age(report);
         for peer in self.peers.iter().filter(|peer| peer.sends_disk_version) {
             let link = peer.link.and_then(|conn| self.links[conn.slot()].as_mut());
             if let Some(link) = link.filter(|link| link.unicast_left() < UNREAD_MAX) {
-                self.unicast += link.send(out, &[line.as_bytes()], &self.log);
+                self.unicast += link.send(out, &[&line], &self.log);
             }
         }
     }

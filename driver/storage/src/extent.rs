@@ -7,7 +7,7 @@
 //!
 //! Releases that don't know this file remove it when they start.
 
-use crate::format::{Scan, encode_batch, encode_header, encode_record};
+use crate::format::{BLOCK_SIZE, Scan, encode_batch, encode_header, encode_record};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -34,25 +34,27 @@ pub(crate) fn name(volumes: &[Volume]) -> Option<String> {
     Some(format!("{}-{}.log.new", first.name, u64::MAX))
 }
 
-/// Encodes the contents of the file: a header, and one record with the extent of each volume. Both
-/// are there twice, so that a write which is interrupted leaves one copy whole.
-pub(crate) fn encode(volumes: &[Volume], extents: impl Iterator<Item = Extent>) -> Vec<u8> {
-    let mut file = Vec::new();
-    let mut record = Vec::new();
+/// Appends the contents of the file to the empty `file`: a header, and one record with the extent of
+/// each volume. Both are there twice, so that a write which is interrupted leaves one copy whole.
+pub(crate) fn encode(
+    volumes: &[Volume],
+    extents: impl Iterator<Item = Extent>,
+    file: &mut Vec<u8>,
+) {
+    let mut record = Vec::with_capacity(BLOCK_SIZE);
     let mut batch = Vec::new();
     for (volume, extent) in volumes.iter().zip(extents) {
         record.push(u8::try_from(volume.name.len()).unwrap_or(u8::MAX));
         record.extend_from_slice(volume.name.as_bytes());
-        for number in [extent.first, extent.next, extent.segment, extent.length] {
-            record.extend_from_slice(&number.to_le_bytes());
-        }
+        let numbers = [extent.first, extent.next, extent.segment, extent.length];
+        record.extend_from_slice(numbers.map(u64::to_le_bytes).as_flattened());
     }
     if let Some(first) = volumes.first() {
-        encode_header(first, 0, &mut file);
+        encode_header(first, 0, file);
         encode_record(0, &record, &mut batch);
-        encode_batch(1, &batch, &mut file);
+        encode_batch(1, &batch, file);
     }
-    file.repeat(2)
+    file.extend_from_within(..);
 }
 
 /// Decodes the extent of each volume, or `None` for a volume that the file does not describe.
@@ -104,7 +106,11 @@ mod tests {
             next,
             ..Extent::default()
         });
-        let [old, new] = extents.map(|extent| encode(&volumes, [extent].into_iter()));
+        let [old, new] = extents.map(|extent| {
+            let mut file = Vec::new();
+            encode(&volumes, [extent].into_iter(), &mut file);
+            file
+        });
         for written in 0..=new.len() {
             let found = decode(&volumes, &[&new[..written], &old[written..]].concat());
             assert!(

@@ -25,6 +25,7 @@ pub(crate) const BLOCK_PAYLOAD: usize = BLOCK_SIZE - 1;
 /// be mistaken for the first missing one. The modulus is not a power of two, so that this also
 /// holds for larger pages with one batch per block.
 const BATCH_MODULUS: u64 = 15;
+const ZEROS: [u8; BLOCK_SIZE] = [0; BLOCK_SIZE];
 const MAGIC: &[u8; 8] = b"chatvol\n";
 /// The size of a header before its checksum.
 const HEADER: usize = MAGIC.len() + 2 + NAME_MAX + 8;
@@ -73,7 +74,17 @@ impl Mark {
 
 /// Returns whether all bytes are zero. Without an early exit, the compiler can vectorize this.
 fn is_zero(bytes: &[u8]) -> bool {
-    bytes.iter().fold(0, |all, byte| all | byte) == 0
+    // This is one call of `memcmp` for each block, which is fast even in a debug build.
+    let mut blocks = bytes.chunks(BLOCK_SIZE);
+    blocks.all(|block| *block == ZEROS[..block.len()])
+}
+
+/// Pads `bytes` with zeros to `length`. Unlike `resize`, this is no loop over bytes in a debug build.
+pub(crate) fn pad(bytes: &mut Vec<u8>, length: usize) {
+    bytes.reserve(length.saturating_sub(bytes.len()));
+    while let Some(missing @ 1..) = length.checked_sub(bytes.len()) {
+        bytes.extend_from_slice(&ZEROS[..missing.min(BLOCK_SIZE)]);
+    }
 }
 
 /// Encodes a record's length plus one, because zero denotes padding.
@@ -115,19 +126,17 @@ impl Checksum {
 /// # Panics
 /// If the volume's name is longer than [`NAME_MAX`].
 pub fn encode_header(volume: &Volume, first: u64, out: &mut Vec<u8>) {
-    let mut header = Vec::with_capacity(BLOCK_PAYLOAD);
-    header.extend_from_slice(MAGIC);
-    header.push(VERSION);
-    header.push(match volume.kind {
+    let mut header = [0; HEADER + 4];
+    let (fields, checksum) = header.split_at_mut(HEADER);
+    fields[..8].copy_from_slice(MAGIC);
+    fields[8] = VERSION;
+    fields[9] = match volume.kind {
         VolumeKind::Log => 0,
         VolumeKind::Snapshot => 1,
-    });
-    let mut name = [0; NAME_MAX];
-    name[..volume.name.len()].copy_from_slice(volume.name.as_bytes());
-    header.extend_from_slice(&name);
-    header.extend_from_slice(&first.to_le_bytes());
-    let checksum = crc32c(0, &header);
-    header.extend_from_slice(&checksum.to_le_bytes());
+    };
+    fields[10..10 + volume.name.len()].copy_from_slice(volume.name.as_bytes());
+    fields[10 + NAME_MAX..].copy_from_slice(&first.to_le_bytes());
+    checksum.copy_from_slice(&crc32c(0, fields).to_le_bytes());
     encode_batch(0, &header, out);
 }
 
@@ -165,7 +174,7 @@ pub(crate) fn encode_blocks(number: u64, batch: &[u8], ends: bool, out: &mut Vec
     out.reserve(blocks.len() * BLOCK_SIZE);
     while let Some(content) = blocks.next() {
         out.extend_from_slice(content);
-        out.resize(out.len() + BLOCK_PAYLOAD - content.len(), 0);
+        out.extend_from_slice(&ZEROS[content.len()..BLOCK_PAYLOAD]);
         out.push(Mark::encode(number, ends && blocks.peek().is_none()));
     }
 }

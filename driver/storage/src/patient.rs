@@ -117,6 +117,10 @@ impl<D: Disk> PatientDisk<D> {
     }
 
     pub(crate) fn sync_names(&mut self) -> Result<(), D::Error> {
-        self.call(Call::SyncNames)
+        if self.is_waiting() {
+            self.call(Call::SyncNames)
+        } else {
+            self.inner.sync_names()
+        }
     }
 }

@@ -22,8 +22,7 @@ use crate::disk::Disk;
 use crate::error::Error;
 use crate::extent::{self, Extent};
 use crate::format::{
-    BLOCK_PAYLOAD, BLOCK_SIZE, Damage, Header, NAME_MAX, Scan, encode_batch, encode_blocks,
-    encode_header,
+    BLOCK_SIZE, Damage, Header, NAME_MAX, Scan, encode_batch, encode_blocks, encode_header, pad,
 };
 use crate::patient::PatientDisk;
 use crate::preallocation::Preallocation;
@@ -79,6 +78,10 @@ pub struct Store<D> {
     volumes: &'static [Volume],
     /// The state of each volume, indexed by its id.
     logs: Vec<Log>,
+    /// The name of the extents file, unless there are no volumes.
+    extents: Option<String>,
+    /// For the bytes of one write. It keeps the capacity of the largest batch, up to a segment.
+    buffer: Vec<u8>,
     segment: u64,
     /// The names and lengths of the segments to remove, whose records were all discarded.
     unneeded: VecDeque<(String, u64)>,
@@ -192,6 +195,8 @@ impl<D: Disk> Store<D> {
             is_committing: false,
             volumes,
             logs: Vec::new(),
+            extents: extent::name(volumes),
+            buffer: Vec::new(),
             segment: SEGMENT_SIZE,
             unneeded: VecDeque::new(),
             spares: Spares::default(),
@@ -202,7 +207,7 @@ impl<D: Disk> Store<D> {
         };
         let mut names = store.disk.inner.list().map_err(Error::Disk)?;
         names.sort_unstable();
-        let extents = extent::name(volumes);
+        let extents = store.extents.clone();
         let known = match extents.as_ref().filter(|name| names.contains(name)) {
             Some(name) => {
                 // Sync the extents file, so that a power failure cannot erase the evidence of lost
@@ -395,7 +400,7 @@ impl<D: Disk> Store<D> {
     /// Returns `None` if they do not fit.
     #[cold]
     fn try_copy(&mut self, name: &str, bytes: &[u8]) -> Result<Option<String>, D::Error> {
-        let new = format!("{name}{TEMP_SUFFIX}");
+        let new = temporary(name);
         if !self.disk.try_write(&new, 0, bytes)? {
             self.disk.remove_attempt(&new)?;
             return Ok(None);
@@ -422,13 +427,13 @@ impl<D: Disk> Store<D> {
             return Ok(());
         }
         let name = snapshot_name(&self.volumes[index]);
-        self.disk.remove_attempt(&format!("{name}{TEMP_SUFFIX}"))
+        self.disk.remove_attempt(&temporary(&name))
     }
 
     /// Replaces the contents of a file atomically. Durable once the directory is synced.
     #[cold]
     fn replace(&mut self, name: &str, bytes: &[u8]) -> Result<(), Error<D::Error>> {
-        let new = format!("{name}{TEMP_SUFFIX}");
+        let new = temporary(name);
         if !self.disk.try_write(&new, 0, bytes).map_err(Error::Disk)? {
             self.make_room().map_err(Error::Disk)?;
             self.disk.write(&new, 0, bytes).map_err(Error::Disk)?;
@@ -493,13 +498,20 @@ impl<D: Disk> Store<D> {
     /// missing.
     #[cold]
     fn write_extents(&mut self, sync: bool) -> Result<(), Error<D::Error>> {
-        let Some(name) = extent::name(self.volumes) else {
+        let Some(name) = &self.extents else {
             return Ok(());
         };
-        let file = extent::encode(self.volumes, self.logs.iter().map(Log::extent));
-        self.disk.write(&name, 0, &file).map_err(Error::Disk)?;
+        self.buffer.clear();
+        extent::encode(
+            self.volumes,
+            self.logs.iter().map(Log::extent),
+            &mut self.buffer,
+        );
+        self.disk
+            .write(name, 0, &self.buffer)
+            .map_err(Error::Disk)?;
         if sync {
-            self.disk.sync(&name).map_err(Error::Disk)
+            self.disk.sync(name).map_err(Error::Disk)
         } else {
             Ok(())
         }
@@ -623,7 +635,7 @@ impl<D: Disk> Store<D> {
                 }
                 VolumeKind::Snapshot => {
                     let volume = &self.volumes[part.volume.index()];
-                    let mut file = Vec::new();
+                    let mut file = Vec::with_capacity(2 * BLOCK_SIZE);
                     encode_header(volume, part.last(), &mut file);
                     encode_batch(1, &part.bytes, &mut file);
                     self.replace(&snapshot_name(volume), &file)?;
@@ -695,7 +707,7 @@ impl<D: Disk> Store<D> {
         if !self.spares.has_room() || self.is_nearly_full() {
             return self.disk.remove(name);
         }
-        let spare = format!("{name}{TEMP_SUFFIX}");
+        let spare = temporary(name);
         self.disk.rename(name, &spare)?;
         self.spares.add(spare, length);
         Ok(())
@@ -738,7 +750,7 @@ impl<D: Disk> Store<D> {
         let volume = &self.volumes[part.volume.index()];
         let name = snapshot_name(volume);
         let mut blocks = Vec::new();
-        let new = format!("{name}{TEMP_SUFFIX}");
+        let new = temporary(&name);
         // The file's header occupies block 0.
         let mut offset = (1 + at) * BLOCK_SIZE;
         if *at == 1 {
@@ -793,7 +805,8 @@ impl<D: Disk> Store<D> {
             Some(first) if log.open && (continues || *first == part.first) => *first,
             Some(_) | None => part.first,
         };
-        let mut bytes = Vec::with_capacity(part.bytes.len().div_ceil(BLOCK_PAYLOAD) * BLOCK_SIZE);
+        let mut bytes = core::mem::take(&mut self.buffer);
+        bytes.clear();
         let created = log.segments.back() != Some(&segment);
         if created {
             encode_header(volume, segment, &mut bytes);
@@ -819,7 +832,7 @@ impl<D: Disk> Store<D> {
             log.reserved = log.length;
             if preallocates && let Some(reserve) = self.preallocation.size_for(bytes.len() as u64) {
                 log.reserved += reserve.min(max_length.saturating_sub(log.length));
-                bytes.resize((log.reserved - offset) as usize, 0);
+                pad(&mut bytes, (log.reserved - offset) as usize);
             }
         }
         if !self
@@ -833,6 +846,9 @@ impl<D: Disk> Store<D> {
             self.disk
                 .write(&name, offset, &bytes[..needed])
                 .map_err(Error::Disk)?;
+        }
+        if bytes.capacity() as u64 <= SEGMENT_SIZE {
+            self.buffer = bytes;
         }
         Ok(created)
     }
@@ -853,7 +869,28 @@ impl<D: Disk> Store<D> {
 }
 
 fn segment_name(volume: &Volume, first: u64) -> String {
-    format!("{}-{first:020}.log", volume.name)
+    // Padding with `format!` took a fiftieth of a simulation's time.
+    let mut digits = [b'0'; 20];
+    let mut rest = first;
+    for digit in digits
+        .iter_mut()
+        .rev()
+        .take(first.max(1).ilog10() as usize + 1)
+    {
+        *digit += (rest % 10) as u8;
+        rest /= 10;
+    }
+    [
+        volume.name,
+        "-",
+        str::from_utf8(&digits).expect("digits"),
+        ".log",
+    ]
+    .concat()
+}
+
+fn temporary(name: &str) -> String {
+    [name, TEMP_SUFFIX].concat()
 }
 
 /// Returns the number of the first record, if `name` is a segment of `volume`.
@@ -865,7 +902,7 @@ fn segment_of(volume: &Volume, name: &str) -> Option<u64> {
 }
 
 fn snapshot_name(volume: &Volume) -> String {
-    format!("{}.snapshot", volume.name)
+    [volume.name, ".snapshot"].concat()
 }
 
 /// Checks that recovery reached the end that the extents file records. `file` names the volume's
