@@ -1,12 +1,9 @@
 //! The summary of a passing sweep: which faults it injected, and what became of its requests.
 
-use chatroom_sim::activity::Activity;
+use chatroom_sim::activity::{self, Activity};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
-
-/// The width at which lists are wrapped.
-const COLUMNS: usize = 100;
 
 /// An [`Activity`] as it appears in the output of `sweep --json`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -42,33 +39,7 @@ impl ActivityReport {
 
 impl fmt::Display for ActivityReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut injected = Vec::new();
-        let mut never = Vec::new();
-        for (kind, count) in &self.faults {
-            match count {
-                0 => never.push(kind.clone()),
-                _ => injected.push(format!("{count} {kind}")),
-            }
-        }
-        write_list(f, "faults injected", &injected)?;
-        write_list(f, "never injected", &never)?;
-        writeln!(
-            f,
-            "requests: {} sent, {} of them answered; {} not sent for lack of a connection",
-            self.sent, self.answered, self.unsent
-        )
+        let faults = self.faults.iter().map(|(kind, count)| (&**kind, *count));
+        activity::write_summary(f, faults, [self.sent, self.answered, self.unsent])
     }
-}
-
-fn write_list(f: &mut fmt::Formatter<'_>, label: &str, items: &[String]) -> fmt::Result {
-    let mut line = format!("{label}: {}", items.first().map_or("none", String::as_str));
-    for item in items.iter().skip(1) {
-        if line.len() + ", ".len() + item.len() < COLUMNS {
-            line = format!("{line}, {item}");
-        } else {
-            writeln!(f, "{line},")?;
-            line = format!("  {item}");
-        }
-    }
-    writeln!(f, "{line}")
 }

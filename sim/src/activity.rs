@@ -2,6 +2,10 @@
 //! faults, or if its requests never reached a server.
 
 use std::collections::BTreeMap;
+use std::fmt;
+
+/// The width at which lists are wrapped.
+const COLUMNS: usize = 100;
 
 /// The kinds of faults, named as in plans. A `partition` is a `cut` that removes the last path
 /// between two servers, in both directions.
@@ -92,4 +96,46 @@ impl Activity {
         self.answered += other.answered;
         self.unsent += other.unsent;
     }
+}
+
+impl fmt::Display for Activity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write_summary(f, self.faults(), [self.sent, self.answered, self.unsent])
+    }
+}
+
+/// Writes the summary of an [`Activity`] with these counts.
+#[doc(hidden)]
+pub fn write_summary<'a>(
+    f: &mut fmt::Formatter<'_>,
+    faults: impl Iterator<Item = (&'a str, u64)>,
+    [sent, answered, unsent]: [u64; 3],
+) -> fmt::Result {
+    let mut injected = Vec::new();
+    let mut never = Vec::new();
+    for (kind, count) in faults {
+        match count {
+            0 => never.push(kind.to_owned()),
+            _ => injected.push(format!("{count} {kind}")),
+        }
+    }
+    write_list(f, "faults injected", &injected)?;
+    write_list(f, "never injected", &never)?;
+    writeln!(
+        f,
+        "requests: {sent} sent, {answered} of them answered; {unsent} not sent for lack of a connection"
+    )
+}
+
+fn write_list(f: &mut fmt::Formatter<'_>, label: &str, items: &[String]) -> fmt::Result {
+    let mut line = format!("{label}: {}", items.first().map_or("none", String::as_str));
+    for item in items.iter().skip(1) {
+        if line.len() + ", ".len() + item.len() < COLUMNS {
+            line = format!("{line}, {item}");
+        } else {
+            writeln!(f, "{line},")?;
+            line = format!("  {item}");
+        }
+    }
+    writeln!(f, "{line}")
 }

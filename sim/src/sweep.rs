@@ -5,13 +5,18 @@ pub(crate) mod watch;
 use crate::observer::Violation;
 use crate::sometimes::Sometimes;
 use crate::waiver::Totals;
+use std::any::Any;
 use std::ops::Range;
+use std::panic::{self, AssertUnwindSafe};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 use watch::Watch;
 
 /// The number of seeds after which every expected coverage counter of a sweep should be above zero.
 pub const SEEDS_FOR_ALL_CASES: u64 = 2_000;
+
+/// The stack of each further thread, in bytes: as large as that of a program's first thread.
+const STACK: usize = 8 << 20;
 
 /// The seeds to run, and the limits.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -61,6 +66,8 @@ pub struct SweepReport {
 struct Shared<'a> {
     next: u64,
     report: SweepReport,
+    /// The smallest seed whose `run` has panicked.
+    panic: Option<(u64, Box<dyn Any + Send>)>,
     progress: &'a mut (dyn FnMut(&SweepReport) + Send),
 }
 
@@ -72,7 +79,7 @@ impl Sweep {
     /// after 30 seconds and the [time](Self::time) is up, the process exits.
     ///
     /// # Panics
-    /// If `run` or `progress` panics.
+    /// If `progress` panics, or if `run` does before the first seed that fails.
     #[must_use]
     pub fn run(
         &self,
@@ -83,6 +90,7 @@ impl Sweep {
         let shared = Mutex::new(Shared {
             next: self.seeds.start,
             report: SweepReport::default(),
+            panic: None,
             progress,
         });
         let watch = Watch::new(self.time.and_then(|time| begin.checked_add(time)));
@@ -92,16 +100,26 @@ impl Sweep {
                     let mut shared = shared.lock().expect("another thread of the sweep panicked");
                     let seed = shared.next;
                     let late = self.time.is_some_and(|limit| begin.elapsed() >= limit);
-                    if seed >= self.seeds.end || shared.report.first.is_some() || late {
+                    let has_failed = shared.report.first.is_some() || shared.panic.is_some();
+                    if seed >= self.seeds.end || has_failed || late {
                         return;
                     }
                     shared.next = seed + 1;
                     seed
                 };
-                let watched = watch.enter(seed);
-                let verdict = run(seed);
-                drop(watched);
+                let verdict = panic::catch_unwind(AssertUnwindSafe(|| {
+                    let _watched = watch.enter(seed);
+                    run(seed)
+                }));
                 let mut shared = shared.lock().expect("another thread of the sweep panicked");
+                let verdict = match verdict {
+                    Ok(verdict) => verdict,
+                    Err(payload) => {
+                        let panics = shared.panic.take().into_iter().chain([(seed, payload)]);
+                        shared.panic = panics.min_by_key(|(seed, _)| *seed);
+                        return;
+                    }
+                };
                 let Shared {
                     report, progress, ..
                 } = &mut *shared;
@@ -112,14 +130,21 @@ impl Sweep {
         };
         std::thread::scope(|scope| {
             for _ in 1..self.jobs.clamp(1, 256) {
-                scope.spawn(worker);
+                // If the system has no more threads, the others do the work.
+                let _ = std::thread::Builder::new()
+                    .stack_size(STACK)
+                    .spawn_scoped(scope, worker);
             }
             worker();
         });
-        let mut report = shared
-            .into_inner()
-            .expect("another thread of the sweep panicked")
-            .report;
+        let Shared {
+            mut report, panic, ..
+        } = shared.into_inner().expect("no thread has panicked");
+        if let Some((seed, payload)) = panic
+            && report.first.as_ref().is_none_or(|(first, _)| seed < *first)
+        {
+            panic::resume_unwind(payload);
+        }
         report.took = begin.elapsed();
         report
     }
@@ -143,6 +168,34 @@ impl SweepReport {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_smallest_seed_decides_between_a_panic_and_a_violation() {
+        for panicking in 0..2 {
+            let both_run = std::sync::Barrier::new(2);
+            let run = |seed| {
+                both_run.wait();
+                assert!(seed != panicking, "on purpose");
+                let violation = Violation::unless(false, "p", [], String::new).err();
+                Verdict {
+                    violation,
+                    ..Verdict::default()
+                }
+            };
+            let sweep = Sweep {
+                seeds: 0..2,
+                jobs: 2,
+                time: None,
+            };
+            let result =
+                panic::catch_unwind(|| sweep.run(run, &mut |_| {}).first.map(|(seed, _)| seed));
+            let result = result.map_err(|payload| payload.downcast_ref::<&str>().copied());
+            assert_eq!(
+                result,
+                [Err(Some("on purpose")), Ok(Some(0))][panicking as usize]
+            );
+        }
+    }
 
     #[test]
     fn a_report_keeps_the_smallest_failing_seed() {
