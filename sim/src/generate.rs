@@ -10,7 +10,7 @@
 //! - *Interruptions*: whoever sends one kind of message leaves such a majority, with a backlog.
 //! - *Rollback*: one disk is restored from an old image, if [`FaultModel::notices_old_disks`].
 //! - *Small*: a few conflicting requests meet faults between single messages. The seed tries
-//!   [several such runs](Commands::SMALL_RUNS), and keeps the first that fails.
+//!   [several such runs](Commands::SMALL_WORK), and keeps the first that fails.
 //!
 //! The generator returns a [`Draft`]. A [subject](crate::subject) completes all but scattered drafts
 //! in a *trial run*, in which clients send a steady stream of requests. The trial run also injects
@@ -25,6 +25,7 @@ mod exchanges;
 mod fault_model;
 mod faults;
 mod interruptions;
+mod kinds;
 mod lossy;
 mod majority;
 mod messages;
@@ -79,12 +80,13 @@ pub trait Commands {
     const NAME: &'static str;
     /// The listener that clients connect to.
     const LISTENER: ListenerId;
-    /// Some seeds try small runs: this many with three servers, and fewer with more. 0 turns them off.
+    /// Some seeds try small runs, until those have had as many events as this many long runs. 0 turns
+    /// them off.
     ///
     /// A small run has no steady clients, and none of the [`add_requests`](Self::add_requests).
     /// Instead, client 0 of each host connects when it has a [`small_request`](Self::small_request)
     /// to send. The last of those read at every server, before and after a restart.
-    const SMALL_RUNS: u8 = 10;
+    const SMALL_WORK: u8 = 2;
 
     /// Returns the faults that the protocol claims to tolerate.
     fn faults(&self) -> FaultModel {
@@ -275,7 +277,7 @@ pub fn generate_for<'a, C: Commands + 'a>(
         builder.members();
     }
     let tactic = match schedule {
-        Schedule::Small => Some(builder.small_runs()),
+        Schedule::Small => Some(builder.small_runs(profile)),
         Schedule::Rollback => {
             builder.add_rollback(choice.on("rollback"));
             Some(Tactic::Strikes(Vec::new()))

@@ -3,6 +3,8 @@
 use crate::names::Client;
 use crate::observer::{Context, Event, Observer, Violation};
 use chatroom_machine::Machine;
+use memchr::memchr;
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 /// Observes the lines that clients send and receive, as well as all events.
@@ -51,9 +53,9 @@ pub trait LineObserver<M: Machine> {
 #[derive(Clone, Debug, Default)]
 pub struct ByLine<O> {
     observer: O,
-    /// The incomplete lines of each open connection, by its number: sent and received by the
-    /// client.
-    unfinished: BTreeMap<u64, [Vec<u8>; 2]>,
+    /// The incomplete lines of each open connection, by its number and whether the client has sent
+    /// the line.
+    unfinished: BTreeMap<(u64, bool), Vec<u8>>,
 }
 
 impl<O> ByLine<O> {
@@ -74,17 +76,28 @@ impl<O> ByLine<O> {
         &self.observer
     }
 
-    /// Returns the lines that `bytes` complete in one direction of a connection.
-    fn lines(&mut self, link: u64, direction: usize, bytes: &[u8]) -> Vec<Vec<u8>> {
-        let rest = &mut self.unfinished.entry(link).or_default()[direction];
-        let mut lines = Vec::new();
-        for chunk in bytes.split_inclusive(|byte| *byte == b'\n') {
-            rest.extend_from_slice(chunk);
-            if rest.pop_if(|last| *last == b'\n').is_some() {
-                lines.push(std::mem::take(rest));
+    /// Calls `each` with the lines that `bytes` complete in one direction of a connection.
+    fn split(
+        &mut self,
+        stream: (u64, bool),
+        mut bytes: &[u8],
+        mut each: impl FnMut(&mut O, &[u8]) -> Result<(), Violation>,
+    ) -> Result<(), Violation> {
+        while let Some(end) = memchr(b'\n', bytes) {
+            let line = &bytes[..end];
+            match self.unfinished.remove(&stream) {
+                Some(start) => each(&mut self.observer, &[&start, line].concat())?,
+                None => each(&mut self.observer, line)?,
             }
+            bytes = &bytes[end + 1..];
         }
-        lines
+        if !bytes.is_empty() {
+            self.unfinished
+                .entry(stream)
+                .or_default()
+                .extend_from_slice(bytes);
+        }
+        Ok(())
     }
 }
 
@@ -102,9 +115,9 @@ impl<M: Machine, O: LineObserver<M>> Observer<M> for ByLine<O> {
                 bytes,
                 ..
             } => {
-                for line in self.lines(link, 0, bytes) {
-                    self.observer.client_sent(context, client, &line)?;
-                }
+                self.split((link, true), bytes, |observer, line| {
+                    observer.client_sent(context, client, line)
+                })?;
             }
             Event::ClientReceived {
                 client,
@@ -112,15 +125,22 @@ impl<M: Machine, O: LineObserver<M>> Observer<M> for ByLine<O> {
                 bytes,
                 ..
             } => {
-                for line in self.lines(link, 1, bytes) {
-                    self.observer.client_received(context, client, &line)?;
-                }
+                self.split((link, false), bytes, |observer, line| {
+                    observer.client_received(context, client, line)
+                })?;
             }
             Event::ClientLost { link, .. } | Event::ClientClosed { link, .. } => {
-                self.unfinished.remove(&link);
+                self.unfinished.retain(|(other, _), _| *other != link);
             }
             _ => {}
         }
         Ok(())
     }
+}
+
+/// Returns a line as text. This is `String::from_utf8_lossy`, but faster for valid text.
+#[doc(hidden)]
+#[must_use]
+pub fn text(line: &[u8]) -> Cow<'_, str> {
+    str::from_utf8(line).map_or_else(|_| String::from_utf8_lossy(line), Cow::Borrowed)
 }

@@ -6,49 +6,83 @@
 /// independent values; the same path always gives the same value, on every computer and in every
 /// build.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Choice(u64);
+pub struct Choice {
+    value: u64,
+    /// The value of the tree's root.
+    root: u64,
+}
+
+/// The hash of a purpose: FNV-1a, since purposes are short and mostly hashed at compile time.
+#[derive(Clone, Copy)]
+pub(crate) struct Label(u64);
+
+impl Label {
+    pub(crate) const EMPTY: Self = Self(0xcbf2_9ce4_8422_2325);
+
+    #[inline(always)]
+    pub(crate) const fn and(self, byte: u8) -> Self {
+        Self((self.0 ^ byte as u64).wrapping_mul(0x0000_0100_0000_01b3))
+    }
+}
 
 impl Choice {
     /// Returns the root of the tree of `seed`.
     #[must_use]
     pub const fn seed(seed: u64) -> Self {
-        Self(mix(seed ^ 0x5851_f42d_4c95_7f2d))
+        let root = mix(seed ^ 0x5851_f42d_4c95_7f2d);
+        Self { value: root, root }
+    }
+
+    /// Returns a source of randomness that is the same for all choices of one seed. A workload draws
+    /// from it what should hold for a whole run, as in `choice.per_run().on("keys").between(1, 8)`.
+    #[must_use]
+    pub const fn per_run(self) -> Self {
+        Self {
+            value: self.root,
+            ..self
+        }
+        .on("per run")
     }
 
     /// Derives an independent source of randomness for the label `purpose`.
     #[must_use]
     pub const fn on(self, purpose: &str) -> Self {
-        // FNV-1a: purposes are short, and most of these calls are evaluated at compile time.
-        let bytes = purpose.as_bytes();
-        let mut hash = 0xcbf2_9ce4_8422_2325_u64;
-        let mut i = 0;
-        while i < bytes.len() {
-            hash = (hash ^ bytes[i] as u64).wrapping_mul(0x0000_0100_0000_01b3);
-            i += 1;
+        let mut label = Label::EMPTY;
+        let mut rest = purpose.as_bytes();
+        while let [byte, others @ ..] = rest {
+            label = label.and(*byte);
+            rest = others;
         }
-        self.at(hash)
+        self.on_label(label)
+    }
+
+    pub(crate) const fn on_label(self, label: Label) -> Self {
+        self.at(label.0)
     }
 
     /// Derives an independent source of randomness for `index`.
     #[must_use]
     pub const fn at(self, index: u64) -> Self {
-        Self(mix(self
-            .0
+        let sum = self
+            .value
             .rotate_left(23)
-            .wrapping_add(index.wrapping_mul(0x9e37_79b9_7f4a_7c15))
-            ^ 0xd6e8_feb8_6659_fd93))
+            .wrapping_add(index.wrapping_mul(0x9e37_79b9_7f4a_7c15));
+        Self {
+            value: mix(sum ^ 0xd6e8_feb8_6659_fd93),
+            ..self
+        }
     }
 
     /// Returns this choice's value: 64 uniformly distributed bits.
     #[must_use]
     pub const fn bits(self) -> u64 {
-        self.0
+        self.value
     }
 
     /// Returns a value in `0 .. bound`, or 0 if `bound` is 0.
     #[must_use]
     pub const fn below(self, bound: u64) -> u64 {
-        ((self.0 as u128 * bound as u128) >> 64) as u64
+        ((self.value as u128 * bound as u128) >> 64) as u64
     }
 
     /// Returns a value in `low ..= high`, or `low` if the range is empty.
@@ -59,7 +93,7 @@ impl Choice {
         }
         match (high - low).checked_add(1) {
             Some(width) => low + self.below(width),
-            None => self.0,
+            None => self.value,
         }
     }
 

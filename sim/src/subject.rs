@@ -161,13 +161,13 @@ pub trait AnySubject {
 
 impl<S: Subject> AnySubject for S {
     fn plan(&self, seed: u64, profile: Profile) -> Plan {
-        trial::complete(self, &self.draft(seed, profile), false).0
+        trial::complete(self, &self.draft(seed, profile), self.checks_trial_runs()).0
     }
 
     fn seed_verdict(&self, seed: u64, profile: Profile) -> Result<Verdict, PlanError> {
         let draft = self.draft(seed, profile);
         match trial::complete(self, &draft, self.checks_trial_runs()) {
-            (_, Some(outcome)) => Ok(judged::<S>(outcome).verdict),
+            (_, Some(verdict)) => Ok(verdict),
             (plan, None) => self.verdict(&plan),
         }
     }
@@ -255,7 +255,7 @@ fn run_observed<S: Subject>(
     })
 }
 
-fn judged<S: Subject>(outcome: Outcome<S::Judge>) -> Judged {
+pub(crate) fn judged<S: Subject>(outcome: Outcome<S::Judge>) -> Judged {
     let mut sometimes = S::sometimes(outcome.observer);
     sometimes.merge(&outcome.waivers);
     sometimes.activity.merge(&outcome.activity);

@@ -5,6 +5,7 @@
 
 use crate::engine::panics;
 use crate::trace::{one_line, shown};
+use memchr::memchr;
 use std::fmt::Write;
 
 /// How many bytes a hex dump shows, and how many characters a description.
@@ -25,7 +26,7 @@ pub struct Message<'a> {
 impl<'a> Message<'a> {
     /// Returns the first message of a stream and its length on the wire, unless it is unfinished.
     pub(crate) fn parse(stream: &'a [u8]) -> Option<(Self, usize)> {
-        let end = stream.iter().position(|byte| *byte == b'\n')?;
+        let end = memchr(b'\n', stream)?;
         let line = &stream[..end];
         let rest = &stream[end + 1..];
         let (prefix, body) = line.split_at(prefix_length(line).unwrap_or(0));
@@ -61,14 +62,8 @@ impl<'a> Message<'a> {
 
     /// Returns the protocol's own description. A decoder may panic on corrupted bytes.
     pub(crate) fn described(self, describe: Describe<'_>) -> Option<String> {
-        self.described_in_full(describe).map(|text| abridged(&text))
-    }
-
-    pub(crate) fn described_in_full(self, describe: Describe<'_>) -> Option<String> {
-        if self.is_upkeep() {
-            return None;
-        }
-        panics::catch(|| describe(self.body)).ok()?
+        let body = self.body()?;
+        Some(abridged(&panics::catch(|| describe(body)).ok()??))
     }
 
     /// Returns its size and its first bytes, if it is not text.
@@ -102,11 +97,14 @@ impl<'a> Message<'a> {
 /// A client's line, or one within a message, may look the same: [`Stream`] finds the real ones.
 #[must_use]
 pub fn is_upkeep(line: &[u8]) -> bool {
-    match line.split(|byte| *byte == b' ').next() {
-        Some(b"ping" | b"hello" | b"from" | b"ack") => true,
+    match line {
+        [b'p', b'i', b'n', b'g', rest @ ..]
+        | [b'h', b'e', b'l', b'l', b'o', rest @ ..]
+        | [b'f', b'r', b'o', b'm', rest @ ..]
+        | [b'a', b'c', b'k', rest @ ..] => matches!(rest, [] | [b' ', ..]),
         // A protocol may have this word, but only its messages name a sender.
-        Some(b"age") => prefix_length(line).is_none(),
-        Some(_) | None => line.is_empty(),
+        [b'a', b'g', b'e'] | [b'a', b'g', b'e', b' ', ..] => prefix_length(line).is_none(),
+        _ => line.is_empty(),
     }
 }
 
@@ -143,17 +141,27 @@ pub struct Stream {
 impl Stream {
     /// Calls `each` with the messages that `bytes` complete.
     pub fn push(&mut self, bytes: &[u8], mut each: impl FnMut(Message<'_>)) {
-        self.unfinished.extend_from_slice(bytes);
-        // Every message ends in a newline.
-        if !bytes.contains(&b'\n') {
-            return;
+        let was_empty = self.unfinished.is_empty();
+        if !was_empty {
+            self.unfinished.extend_from_slice(bytes);
+            // Every message ends in a newline.
+            if !bytes.contains(&b'\n') {
+                return;
+            }
         }
+        let stream = if was_empty { bytes } else { &self.unfinished };
         let mut used = 0;
-        while let Some((message, length)) = Message::parse(&self.unfinished[used..]) {
+        while used < stream.len()
+            && let Some((message, length)) = Message::parse(&stream[used..])
+        {
             each(message);
             used += length;
         }
-        self.unfinished.drain(..used);
+        if !was_empty {
+            self.unfinished.drain(..used);
+        } else if used < bytes.len() {
+            self.unfinished.extend_from_slice(&bytes[used..]);
+        }
     }
 
     pub(crate) const fn is_amid_message(&self) -> bool {

@@ -30,7 +30,7 @@ pub(super) fn simulation(flags: Flags) -> Simulation<Breakable> {
         .configure(move |config| config.protocol.1 = flags.broken)
         .unreliable_messages()
         .describe_states(|server| describe(&server.raft))
-        .observer(|_| Safety::default())
+        .observe_with(Safety::default)
         .linearizable(model::checker())
         .eventually("progress", progress);
     // A sweep without partitions can't reach this.

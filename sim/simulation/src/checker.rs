@@ -8,7 +8,7 @@ use crate::simulation::{Assertion, Demands, Simulation, Situation};
 use crate::unanswered::Unanswered;
 use chatroom_core::{Node, NodeEvent, Protocol, Times};
 use chatroom_machine::{Instant, Machine};
-use chatroom_sim::lines::{ByLine, LineObserver};
+use chatroom_sim::lines::{self, ByLine, LineObserver};
 use chatroom_sim::names::{Client, Host};
 use chatroom_sim::observer::{Context, DiskEvent, Ending, Event, Observer, Violation};
 use chatroom_sim::plan::{Change, DiskFault, Plan};
@@ -45,6 +45,7 @@ pub struct Checker<P: Protocol> {
     always: Vec<Assertion<P>>,
     eventually: Vec<Assertion<P>>,
     checks: Vec<Box<dyn Check<P>>>,
+    has_observers: bool,
     lines: ByLine<Lines>,
     recovery: Recovery,
     unanswered: Unanswered,
@@ -107,6 +108,7 @@ impl<P: Protocol> Checker<P> {
             always: simulation.always.clone(),
             eventually: simulation.eventually.clone(),
             checks: simulation.checks.iter().map(|new| new(plan)).collect(),
+            has_observers: simulation.has_observers,
             lines: ByLine::default(),
             recovery: Recovery::new(plan, patience)
                 .answering_within(patience)
@@ -312,13 +314,7 @@ impl<P: Protocol> Checker<P> {
         }
         let is_loss = |fault: &Change| matches!(fault, Change::Disk(_, DiskFault::Lose));
         self.has_lost_disk |= struck.iter().any(is_loss);
-        // Protocols may drop requests under the load that ends with the heal.
-        if now < self.unloaded || self.recovery.why_not_recovered(now).is_some() {
-            self.at_recovery = None;
-            self.asked.clear();
-        } else if self.at_recovery.is_none() {
-            self.at_recovery = Some(self.answers());
-        }
+        self.follow_deadline(now);
         // A client that leaves does not see whether its operation completes.
         if let Event::ClientClosed { client, .. }
         | Event::Change {
@@ -329,6 +325,17 @@ impl<P: Protocol> Checker<P> {
         }
         let must_serve = self.must_serve(context, event).is_some();
         self.unanswered.observe(now, must_serve, event);
+    }
+
+    fn follow_deadline(&mut self, now: Instant) {
+        // Protocols may drop requests under the load that ends with the heal.
+        if now < self.unloaded || self.recovery.why_not_recovered(now).is_some() {
+            if self.at_recovery.take().is_some() {
+                self.asked.clear();
+            }
+        } else if self.at_recovery.is_none() {
+            self.at_recovery = Some(self.answers());
+        }
     }
 
     /// Returns the client that sends, if its server must answer.
@@ -362,6 +369,12 @@ impl<P: Protocol> Observer<Node<P>> for Checker<P> {
     ) -> Result<(), Violation> {
         if self.is_waived {
             return Ok(());
+        }
+        if self.always.is_empty() && self.unreached.is_empty() && is_between_servers(event) {
+            // Most events are of this kind, and only an observer has a use for them.
+            self.follow_deadline(context.now);
+            let mut checks = self.checks[..].iter_mut().filter(|_| self.has_observers);
+            return checks.try_for_each(|check| check.observe(context, event));
         }
         if matches!(event, Event::ClientSent { .. })
             && self.demands.recover_when_idle
@@ -415,6 +428,17 @@ impl<P: Protocol> Observer<Node<P>> for Checker<P> {
     }
 }
 
+/// Returns whether an event concerns only a server's connections. A client has events of its own.
+const fn is_between_servers<E>(event: &Event<'_, E>) -> bool {
+    matches!(
+        event,
+        Event::Sent { .. }
+            | Event::Received { .. }
+            | Event::Dialling { .. }
+            | Event::DialFailed { .. }
+    )
+}
+
 /// Returns whether an event can occur while a server has recovered only some of its records.
 const fn may_show_partial_state<E>(event: &Event<'_, E>) -> bool {
     use DiskEvent::{Failed, Recovered, RecoveryDone};
@@ -445,8 +469,7 @@ struct Lines {
 
 impl<M: Machine> LineObserver<M> for Lines {
     fn client_sent(&mut self, _: &Context<'_, M>, _: Client, line: &[u8]) -> Result<(), Violation> {
-        self.requests
-            .push(String::from_utf8_lossy(line).into_owned());
+        self.requests.push(lines::text(line).into_owned());
         Ok(())
     }
 
@@ -456,8 +479,7 @@ impl<M: Machine> LineObserver<M> for Lines {
         _: Client,
         line: &[u8],
     ) -> Result<(), Violation> {
-        self.replies
-            .push(String::from_utf8_lossy(line).into_owned());
+        self.replies.push(lines::text(line).into_owned());
         Ok(())
     }
 }

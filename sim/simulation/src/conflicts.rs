@@ -1,4 +1,4 @@
-//! Picks the requests of a small run from the user's workload: the reads and writes of one key.
+//! Tells the reads of the user's workload from its writes, and picks those of one key for a small run.
 
 use crate::simulation::Request;
 use chatroom_sim::linearizability::{Linearizability, Model};
@@ -46,6 +46,11 @@ impl<'a> Conflicts<'a> {
             has_reads: read.is_some(),
             classify,
         }
+    }
+
+    /// Returns whether a request is a write that a read could replace.
+    pub(crate) fn is_write(&self, line: &str) -> bool {
+        self.has_reads && matches!((self.classify)(line), Some((_, false)))
     }
 
     /// Returns a read or a write of the key. If the workload has none, then at least a

@@ -22,7 +22,7 @@ use std::fmt;
 use std::sync::Arc;
 
 pub(crate) type Request = Arc<dyn Fn(u64, Choice) -> String + Send + Sync>;
-type Describe = Arc<dyn Fn(&[u8]) -> Option<String> + Send + Sync>;
+type Describe = Arc<dyn Fn(&[u8], &mut dyn fmt::Write) -> bool + Send + Sync>;
 type DescribeRecord = Arc<dyn Fn(VolumeId, &[u8]) -> Option<String> + Send + Sync>;
 type DescribeState<P> = Arc<dyn Fn(&P) -> String + Send + Sync>;
 type Configure<O> = Arc<dyn Fn(&mut Config<O>, Choice) + Send + Sync>;
@@ -103,6 +103,9 @@ pub struct Simulation<P: Protocol> {
     times: Times,
     /// Whether a checker is given the plan, and so may rely on it being complete.
     reads_plans: bool,
+    pub(crate) has_observers: bool,
+    /// The number of threads of a sweep, if the user has set it.
+    pub(crate) jobs: Option<usize>,
     pub(crate) always: Vec<Assertion<P>>,
     pub(crate) eventually: Vec<Assertion<P>>,
     pub(crate) situations: Vec<Situation<P>>,
@@ -119,7 +122,8 @@ impl<P: Protocol + 'static> Simulation<P> {
     ///
     /// The first argument of `request` is a number that is unique within the run, for use as an id
     /// or a value. The second is its only source of randomness. A [`Choice`] always gives the same
-    /// value, so derive a new one for each decision, as in `choice.on("key").below(2)`.
+    /// value, so derive a new one for each decision, as in `choice.on("key").below(2)`. What it draws
+    /// from [`per_run`](Choice::per_run) is the same for all requests of a run.
     pub fn new<R: fmt::Display>(
         request: impl Fn(u64, Choice) -> R + Send + Sync + 'static,
     ) -> Self {
@@ -147,6 +151,8 @@ impl<P: Protocol + 'static> Simulation<P> {
             seed: 0,
             times: Times::default(),
             reads_plans: false,
+            has_observers: false,
+            jobs: None,
             always: Vec::new(),
             eventually: Vec::new(),
             situations: Vec::new(),
@@ -266,7 +272,11 @@ impl<P: Protocol + 'static> Simulation<P> {
         mut self,
         decode: impl Fn(&[u8]) -> Option<M> + Send + Sync + 'static,
     ) -> Self {
-        let describe = move |bytes: &[u8]| decode(bytes).map(|message| format!("{message:?}"));
+        let describe = move |bytes: &[u8], out: &mut dyn fmt::Write| {
+            decode(bytes)
+                .map(|message| write!(out, "{message:?}"))
+                .is_some()
+        };
         self.describe = Some(Arc::new(describe));
         self
     }
@@ -301,6 +311,13 @@ impl<P: Protocol + 'static> Simulation<P> {
             runs: runs - u64::from(runs == Budget::default().runs),
             time: std::time::Duration::MAX,
         };
+        self
+    }
+
+    /// Sets on how many threads the test methods sweep. By default [`assert_passes`](Self::assert_passes)
+    /// uses all processors. Set 1 if your servers or properties use a `static` or a `thread_local`.
+    pub const fn jobs(mut self, threads: usize) -> Self {
+        self.jobs = Some(threads);
         self
     }
 
@@ -417,7 +434,7 @@ impl<P: Protocol + 'static> Simulation<P> {
     /// Checks that the replies to clients are [linearizable](chatroom_sim::linearizability).
     ///
     /// The model also tells the search which requests conflict, and which only read. Some seeds then
-    /// have a few writes to one key, followed only by reads.
+    /// have a few writes to one key, followed only by reads, and in some long runs writes are rare.
     pub fn linearizable<M: Model + 'static>(mut self, checker: Linearizability<M>) -> Self {
         self.names
             .extend(["linearizability", "unique-requests", AVAILABILITY]);
@@ -428,15 +445,27 @@ impl<P: Protocol + 'static> Simulation<P> {
     }
 
     /// Adds a checker that sees everything in a run, including messages, faults and disk writes.
-    /// `new` creates the checker for each run. Most seeds are then simulated twice, since `new` gets a
-    /// plan that has all of the run's faults.
+    /// `new` creates the checker for each run.
     ///
     /// After a fault beyond the fault model, the checker gets no more events, not even the last one.
     /// So report a violation of safety as soon as it shows.
+    pub fn observe_with<O: Observer<Node<P>> + 'static>(
+        mut self,
+        new: impl Fn() -> O + Send + Sync + 'static,
+    ) -> Self {
+        self.has_observers = true;
+        self.checks
+            .push(Arc::new(move |_| Box::new(Observed(new()))));
+        self
+    }
+
+    /// Like [`observe_with`](Self::observe_with), for a checker that needs the run's plan in advance.
+    /// Most seeds are then simulated twice, since the first run completes that plan.
     pub fn observer<O: Observer<Node<P>> + 'static>(
         mut self,
         new: impl Fn(&Plan) -> O + Send + Sync + 'static,
     ) -> Self {
+        self.has_observers = true;
         self.reads_plans = true;
         self.checks
             .push(Arc::new(move |plan| Box::new(Observed(new(plan)))));
@@ -458,7 +487,7 @@ impl<P: Protocol + 'static> Simulation<P> {
 
     /// Returns whether a run may violate a property of this name.
     pub(crate) fn may_have(&self, property: &str) -> bool {
-        self.reads_plans || self.names.contains(&property) || is_own_property(property)
+        self.has_observers || self.names.contains(&property) || is_own_property(property)
     }
 
     /// Returns the configuration with which server 0 first starts in the run of a seed.
@@ -496,7 +525,14 @@ impl<P: Protocol + 'static> World for Simulation<P> {
     }
 
     fn describe(&self, message: &[u8]) -> Option<String> {
-        self.describe.as_ref()?(message)
+        let mut text = String::new();
+        self.describe_to(message, &mut text).then_some(text)
+    }
+
+    fn describe_to(&self, message: &[u8], out: &mut dyn fmt::Write) -> bool {
+        self.describe
+            .as_ref()
+            .is_some_and(|describe| describe(message, out))
     }
 
     fn describe_record(&self, volume: VolumeId, record: &[u8]) -> Option<String> {
@@ -581,6 +617,8 @@ impl<P: Protocol> Clone for Simulation<P> {
             seed: self.seed,
             times: self.times.clone(),
             reads_plans: self.reads_plans,
+            has_observers: self.has_observers,
+            jobs: self.jobs,
             always: self.always.clone(),
             eventually: self.eventually.clone(),
             situations: self.situations.clone(),

@@ -21,6 +21,11 @@ const IMPATIENT_CLIENTS: u8 = 2;
 const FINAL_REQUESTS: u64 = 4;
 /// How many client 0 sends at the same time, on a connection that may have lived through faults.
 const OLD_CLIENTS_REQUESTS: u64 = 2;
+/// How many of 1,000 writes half of the runs keep. Frequent writes race, but each covers the damage
+/// of the last.
+const RARE_WRITES: u32 = 200;
+/// How often a request is drawn again, at most.
+const REDRAWS: u64 = 8;
 /// More than a client needs to connect, or to send a request.
 const CLIENT_DELAY: Duration = Duration::from_millis(100);
 
@@ -30,14 +35,38 @@ struct Workload<'a> {
     faults: FaultModel,
     slowness: Slowness,
     model: Option<&'a dyn Classify>,
+    /// How many of 1,000 writes are sent.
+    kept_writes: u32,
     /// Draws the key of a small run.
     key: Choice,
     conflicts: OnceCell<Conflicts<'a>>,
 }
 
-impl Workload<'_> {
+impl<'a> Workload<'a> {
     fn next_id(&self) -> u64 {
         self.next_id.replace(self.next_id.get() + 1)
+    }
+
+    fn conflicts(&self) -> Option<&Conflicts<'a>> {
+        let model = self.model?;
+        let new = || Conflicts::new(model, self.request.clone(), self.key);
+        Some(self.conflicts.get_or_init(new))
+    }
+
+    /// Draws a request, and another one in place of each write that this run drops.
+    fn line(&self, choice: Choice) -> String {
+        let draw = |choice| (self.request)(self.next_id(), choice);
+        let mut line = draw(choice);
+        for attempt in (0..REDRAWS).map(|index| choice.on("redraw").at(index)) {
+            let is_write = |conflicts: &Conflicts<'_>| conflicts.is_write(&line);
+            if attempt.on("keeps").chance(self.kept_writes)
+                || !self.conflicts().is_some_and(is_write)
+            {
+                break;
+            }
+            line = draw(attempt);
+        }
+        line
     }
 }
 
@@ -54,6 +83,11 @@ pub(crate) fn draft<P: Protocol + 'static>(
             faults: simulation.faults,
             slowness: simulation.slowness,
             model: simulation.model.as_deref(),
+            kept_writes: if choice.on("rare writes").chance(500) {
+                RARE_WRITES
+            } else {
+                1000
+            },
             key: choice.on("key"),
             conflicts: OnceCell::new(),
         }
@@ -77,23 +111,25 @@ pub(crate) fn draft<P: Protocol + 'static>(
 impl Commands for Workload<'_> {
     const NAME: &'static str = "simulation";
     const LISTENER: ListenerId = MASTERS;
-    const SMALL_RUNS: u8 = 40;
+    const SMALL_WORK: u8 = 5;
 
     fn faults(&self) -> FaultModel {
         self.faults
     }
 
     fn burst(&self, _: u8, choice: Choice, count: u64) -> Vec<u8> {
-        let line = |index| (self.request)(self.next_id(), choice.at(index)) + "\n";
-        (0..count).map(line).collect::<String>().into_bytes()
+        let mut lines = String::new();
+        for index in 0..count {
+            lines += &self.line(choice.at(index));
+            lines.push('\n');
+        }
+        lines.into_bytes()
     }
 
     fn small_request(&self, is_read: bool, choice: Choice) -> Vec<u8> {
-        let Some(model) = self.model else {
+        let Some(conflicts) = self.conflicts() else {
             return self.burst(0, choice, 1);
         };
-        let new = || Conflicts::new(model, self.request.clone(), self.key);
-        let conflicts = self.conflicts.get_or_init(new);
         (conflicts.request(|| self.next_id(), is_read, choice) + "\n").into_bytes()
     }
 

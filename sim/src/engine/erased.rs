@@ -86,6 +86,7 @@ pub(crate) trait AnyWorld {
     fn spawn_on(&self, args: &Spawn, disk: &mut dyn FnMut() -> SimDisk) -> AnyMachine;
     fn route(&self, from: Host, to: RemoteId) -> Option<(Host, ListenerId)>;
     fn describe(&self, message: &[u8]) -> Option<String>;
+    fn describe_to(&self, message: &[u8], out: &mut dyn fmt::Write) -> bool;
     fn describe_record(&self, volume: VolumeId, record: &[u8]) -> Option<String>;
     fn describe_state(&self, machine: &AnyMachine) -> Option<String>;
     fn describe_settings(&self) -> Option<String>;
@@ -110,6 +111,10 @@ impl<W: World> AnyWorld for W {
 
     fn describe(&self, message: &[u8]) -> Option<String> {
         World::describe(self, message)
+    }
+
+    fn describe_to(&self, message: &[u8], out: &mut dyn fmt::Write) -> bool {
+        World::describe_to(self, message, out)
     }
 
     fn describe_record(&self, volume: VolumeId, record: &[u8]) -> Option<String> {

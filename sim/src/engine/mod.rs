@@ -44,6 +44,7 @@ use reporter::EventReporter;
 use spread::Spread;
 use std::backtrace::BacktraceStatus;
 use std::cell::{RefCell, RefMut};
+use std::fmt;
 use std::num::NonZeroU64;
 use std::rc::Rc;
 use tally::FaultTally;
@@ -86,6 +87,15 @@ pub trait World {
     fn describe(&self, message: &[u8]) -> Option<String> {
         let _ = message;
         None
+    }
+
+    /// Writes what [`describe`](Self::describe) returns, and returns whether there is a description.
+    /// The generator calls this for every message, and `out` fails after the first words. Override it
+    /// so as not to format the rest.
+    fn describe_to(&self, message: &[u8], out: &mut dyn fmt::Write) -> bool {
+        self.describe(message)
+            .map(|text| out.write_str(&text))
+            .is_some()
     }
 
     /// Describes a record of a volume in one line, for reports of records that a crash has lost. By
@@ -465,7 +475,7 @@ impl<'a> Run<'a> {
             change_at: 0,
             healed: false,
             now: 0,
-            queue: Queue::with_capacity(1024),
+            queue: Queue::with_capacity(64),
             machines: (0..count).map(|_| None).collect(),
             hosts: (0..count).map(|_| HostState::new(plan.hosts)).collect(),
             links: Vec::new(),

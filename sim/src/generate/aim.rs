@@ -3,10 +3,12 @@
 //! become the leader or made its first commit.
 
 use super::MS;
+use super::kinds::{self, DescribeTo};
 use crate::names::{Host, Peer};
 use crate::random::Choice;
-use crate::wire::{self, Describe};
+use crate::wire;
 use chatroom_machine::{Event, VolumeId};
+use memchr::memchr;
 use std::collections::BTreeMap;
 use std::io::Write;
 
@@ -36,6 +38,8 @@ pub(super) struct Cues {
     writes: BTreeMap<(Host, VolumeId), u64>,
     /// Whether the protocol describes its messages, once the first one has shown that.
     are_described: Option<bool>,
+    last_body: Vec<u8>,
+    last_kind: Option<u64>,
 }
 
 struct LastSeen {
@@ -46,7 +50,12 @@ struct LastSeen {
 
 impl LastSeen {
     fn cue(&mut self, sender: Host, receiver: Option<Host>, text: &[u8], now: u64) -> Option<Cue> {
-        self.cue_of(sender, receiver, kind_of(text, receiver.is_some())?, now)
+        self.cue_of(
+            sender,
+            receiver,
+            kinds::of_line(text, receiver.is_some())?,
+            now,
+        )
     }
 
     fn cue_of(&mut self, sender: Host, receiver: Option<Host>, kind: u64, now: u64) -> Option<Cue> {
@@ -79,6 +88,8 @@ impl Cues {
             },
             writes: BTreeMap::new(),
             are_described: None,
+            last_body: Vec::new(),
+            last_kind: None,
         }
     }
 
@@ -130,7 +141,7 @@ impl Cues {
         (sender, link): (Host, u64),
         bytes: &[u8],
         now: u64,
-        describe: Describe<'_>,
+        describe: DescribeTo<'_>,
     ) -> Vec<Cue> {
         let mut cues = Vec::new();
         let Some(Stream {
@@ -143,12 +154,15 @@ impl Cues {
         };
         if receiver.is_some() && self.are_described != Some(false) {
             messages.push(bytes, |message| {
-                if message.is_upkeep() {
+                let Some(body) = message.body() else {
                     return;
+                };
+                // A server often sends the same message to each of its peers.
+                if self.last_body != body || self.last_kind.is_none() {
+                    body.clone_into(&mut self.last_body);
+                    self.last_kind = kinds::of_message(body, describe);
                 }
-                let kind = message
-                    .described_in_full(describe)
-                    .map(|text| kind_of_description(&text));
+                let kind = self.last_kind;
                 self.are_described.get_or_insert(kind.is_some());
                 let new = kind.and_then(|kind| self.last_seen.cue_of(sender, *receiver, kind, now));
                 cues.extend(new);
@@ -157,54 +171,27 @@ impl Cues {
                 return cues;
             }
         }
-        for piece in bytes.split_inclusive(|&byte| byte == b'\n') {
-            prefix.extend(piece.iter().take(PREFIX - prefix.len()));
-            if !piece.ends_with(b"\n") {
-                break;
+        let mut rest = bytes;
+        while !rest.is_empty() {
+            let end = memchr(b'\n', rest);
+            let (piece, others) = rest.split_at(end.map_or(rest.len(), |end| end + 1));
+            rest = others;
+            prefix.extend_from_slice(&piece[..piece.len().min(PREFIX - prefix.len())]);
+            if end.is_some() {
+                cues.extend(self.last_seen.cue(sender, *receiver, prefix, now));
+                prefix.clear();
             }
-            cues.extend(self.last_seen.cue(sender, *receiver, prefix, now));
-            prefix.clear();
         }
         cues
     }
 }
 
-/// Hashes the first word of a reply or an event, or the first two of a message, which begins with its protocol's
-/// name. Numbers and ids do not count as words, but a name such as `p1a` does.
-fn kind_of(line: &[u8], is_message: bool) -> Option<u64> {
-    if is_message && wire::is_upkeep(line) {
-        return None;
-    }
-    let mut words = line
-        .split(|&byte| !byte.is_ascii_alphanumeric() && byte != b'-' && byte != b'_')
-        .filter(|word| word.first().is_some_and(u8::is_ascii_alphabetic))
-        .filter(|word| word.iter().filter(|byte| byte.is_ascii_digit()).count() <= 1)
-        .filter_map(|word| str::from_utf8(word).ok());
-    let first = words.next()?;
-    let second = words.next().filter(|_| is_message).unwrap_or_default();
-    Some(Choice::seed(0).on(first).on(second).bits())
-}
-
-/// Hashes the first two capitalised words, which in a derived `Debug` name the type and its variant,
-/// or else the first word.
-fn kind_of_description(text: &str) -> u64 {
-    let words = text.split(|each: char| !each.is_alphanumeric() && each != '_');
-    let mut words = words.filter(|word| word.starts_with(char::is_alphabetic));
-    let mut names = words
-        .clone()
-        .filter(|word| word.starts_with(char::is_uppercase));
-    let first = names.next().or_else(|| words.next()).unwrap_or_default();
-    Choice::seed(0)
-        .on(first)
-        .on(names.next().unwrap_or_default())
-        .bits()
-}
-
 #[test]
 fn a_described_message_is_a_cue_if_its_variant_is_new() {
-    let describe = |body: &[u8]| {
+    let describe = |body: &[u8], out: &mut dyn std::fmt::Write| {
         let name = ["Append", "Vote"][usize::from(body[0])];
-        Some(format!("Message {{ term: {}, body: {name} }}", body[1]))
+        _ = write!(out, "Message {{ term: {}, body: {name} }}", body[1]);
+        true
     };
     let mut cues = Cues::new(1);
     let host = Host(0);

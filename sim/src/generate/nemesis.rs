@@ -8,6 +8,7 @@ use super::draft::{Tactic, Trial};
 use super::exchanges::{Exchange, Exchanges, Rounds};
 use super::faults::{Kind, any_host};
 use super::interruptions::Interruptions;
+use super::kinds::DescribeTo;
 use super::lossy::LossyLinks;
 use super::messages::message_fault;
 use super::traffic::{Traffic, burst_size};
@@ -17,7 +18,6 @@ use crate::names::Host;
 use crate::observer::{Context, DiskEvent, Ending, Event, Observer, Violation};
 use crate::plan::{Change, Plan};
 use crate::random::Choice;
-use crate::wire::Describe;
 use chatroom_machine::Machine;
 use std::collections::BTreeMap;
 
@@ -50,7 +50,7 @@ pub(super) struct Nemesis<'a> {
     scale: u64,
     traffic: Traffic<'a>,
     cues: Cues,
-    describe: Describe<'a>,
+    describe: DescribeTo<'a>,
     choice: Choice,
     /// By time, and then in the order in which they were scheduled.
     agenda: BTreeMap<(u64, u64), Action>,
@@ -60,7 +60,7 @@ pub(super) struct Nemesis<'a> {
 }
 
 impl<'a> Nemesis<'a> {
-    pub(super) fn new(plan: &'a Plan, trial: &'a Trial, describe: Describe<'a>) -> Self {
+    pub(super) fn new(plan: &'a Plan, trial: &'a Trial, describe: DescribeTo<'a>) -> Self {
         let choice = Choice::seed(plan.seed).on("nemesis");
         let flight = flight(plan);
         let mut kinds = &[][..];

@@ -6,6 +6,7 @@
 use super::MS;
 use super::aim::{Cue, Cues};
 use super::draft::Trial;
+use super::kinds::DescribeTo;
 use super::small::Material;
 use super::steps::Steps;
 use super::trial::{Director, flight};
@@ -13,7 +14,6 @@ use crate::names::{Client, Host};
 use crate::observer::{Context, DiskEvent, Event, Observer, Violation};
 use crate::plan::{Change, Plan};
 use crate::random::Choice;
-use crate::wire::Describe;
 use chatroom_machine::Machine;
 use std::collections::BTreeSet;
 
@@ -57,7 +57,7 @@ impl Wait {
 /// Directs one small run. Times are in microseconds.
 pub(super) struct Race<'a> {
     plan: &'a Plan,
-    describe: Describe<'a>,
+    describe: DescribeTo<'a>,
     choice: Choice,
     /// The factor for all times that depend on the protocol's timeouts.
     scale: u64,
@@ -77,7 +77,7 @@ impl<'a> Race<'a> {
         plan: &'a Plan,
         (trial, material): (&Trial, &'a Material),
         choice: Choice,
-        describe: Describe<'a>,
+        describe: DescribeTo<'a>,
     ) -> Self {
         let most = (2 << choice.on("length").below(3)) + 1;
         let begin = choice.on("begin").between(150 * MS, 700 * MS) * trial.scale;
@@ -243,7 +243,11 @@ impl<M: Machine> Observer<M> for Race<'_> {
             } => {
                 // The last reads wait for no cue, and descriptions are expensive.
                 let is_reading = matches!(self.stage, Stage::Reading { .. });
-                let describe: Describe<'_> = if is_reading { &|_| None } else { self.describe };
+                let describe: DescribeTo<'_> = if is_reading {
+                    &|_, _| false
+                } else {
+                    self.describe
+                };
                 for cue in self.cues.sent((who.host, link), bytes, now, describe) {
                     self.notice(&cue, now);
                 }

@@ -27,7 +27,7 @@ impl Schedule {
     pub(super) fn draw<C: Commands>(profile: Profile, choice: Choice) -> Self {
         match (profile, choice.on("has rounds").below(100)) {
             (Profile::Calm | Profile::Bytes, _) => Self::Scattered,
-            _ if C::SMALL_RUNS > 0 && choice.on("is small").chance(100) => Self::Small,
+            _ if C::SMALL_WORK > 0 && choice.on("is small").chance(60) => Self::Small,
             (_, ..20) => Self::Storm,
             (_, 20..50) => Self::Majority,
             (_, 50..75) => Self::Interruptions,

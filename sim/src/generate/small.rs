@@ -5,19 +5,25 @@
 
 use super::draft::{Tactic, Trial};
 use super::race::Race;
-use super::trial::direct;
-use super::{Commands, Families, MS, PlanBuilder, WARM_UP};
+use super::schedule::Schedule;
+use super::trial::{direct, failure};
+use super::{Commands, Families, MS, PlanBuilder, Profile, WARM_UP};
 use crate::engine::{Engine, World};
 use crate::observer::Observer;
 use crate::plan::{Plan, ScheduledChange};
 use crate::random::Choice;
 use crate::subject::{AnySubject, Subject, prepare};
+use crate::sweep::Verdict;
 use chatroom_machine::{Instant, ListenerId};
+use std::cell::LazyCell;
+use std::fmt;
 
 /// How long after the warm-up a small run must be over, in microseconds.
 pub(super) const TIME: u64 = 8_000 * MS;
 /// The numbers of servers. Quorums of different sizes need many servers to differ.
 pub(super) const HOSTS: [u16; 16] = [2, 3, 3, 3, 3, 3, 4, 5, 5, 5, 6, 6, 6, 7, 7, 7];
+/// How many runs a seed tries, whatever they cost.
+const MIN_RUNS: u64 = 4;
 const WRITES: usize = 16;
 /// The reads besides those at the end.
 const EARLY_READS: usize = 16;
@@ -25,8 +31,10 @@ const EARLY_READS: usize = 16;
 /// What the small runs of a seed may consist of.
 #[derive(Clone, Debug)]
 pub(super) struct Material {
-    /// How many runs to try.
-    count: u64,
+    /// See [`Commands::SMALL_WORK`].
+    work: u64,
+    /// A seed with one long run, and its profile.
+    long_run: (u64, Profile),
     pub(super) families: Families,
     pub(super) has_volumes: bool,
     /// When the first step may happen, in microseconds.
@@ -40,7 +48,12 @@ pub(super) struct Material {
 }
 
 impl<C: Commands> PlanBuilder<'_, C> {
-    pub(super) fn small_runs(&self) -> Tactic {
+    pub(super) fn small_runs(&self, profile: Profile) -> Tactic {
+        let is_long = |seed: &u64| {
+            Schedule::draw::<C>(profile, Choice::seed(*seed).on(C::NAME)) != Schedule::Small
+        };
+        let mut seeds = (0..).map(|index| self.choice.on("long run").at(index).bits());
+        let long_seed = seeds.find(is_long).expect("most seeds are long");
         let mut indices = 0..;
         let mut requests = |count, is_read| {
             let choice = |index| self.choice.on("small requests").at(index);
@@ -48,7 +61,8 @@ impl<C: Commands> PlanBuilder<'_, C> {
             indices.by_ref().take(count).map(request).collect()
         };
         Tactic::Small(Material {
-            count: (3 * u64::from(C::SMALL_RUNS)).div_ceil(self.plan.hosts.into()),
+            work: C::SMALL_WORK.into(),
+            long_run: (long_seed, profile),
             families: self.families,
             has_volumes: self.faults.has_volumes,
             earliest: if self.faults.early_faults { 0 } else { WARM_UP },
@@ -65,36 +79,56 @@ impl<C: Commands> PlanBuilder<'_, C> {
 struct Attempt {
     added: Vec<ScheduledChange>,
     ended: Instant,
+    /// Its number of events.
+    work: u64,
     /// Whether the checker has objected. It may be wrong, since it was prepared for another plan.
     is_suspect: bool,
     /// Whether one of its last reads got no reply.
     is_stalled: bool,
 }
 
-/// Tries small runs on `plan`, and returns the changes of the one that becomes the seed's. `finish`
-/// returns the complete plan with some changes.
+/// Tries small runs on `plan`, and returns the one that becomes the seed's, with its verdict if it
+/// fails. `finish` returns the complete plan with some changes.
 pub(super) fn search<S: Subject>(
     subject: &S,
     plan: &Plan,
     (trial, material): (&Trial, &Material),
     finish: impl Fn(&[ScheduledChange]) -> Plan,
-) -> Vec<ScheduledChange> {
+) -> (Plan, Option<Verdict>) {
     let mut kept: Option<Attempt> = None;
-    for number in 0..material.count {
+    let mut work = 0;
+    // A long run of one protocol costs as much as 10 small ones, and that of another as much as 50.
+    // Measuring one gives small runs the same share of every sweep's events. A seed that fails early
+    // does not pay for that.
+    let (seed, profile) = material.long_run;
+    let long_run = LazyCell::new(|| {
+        subject
+            .seed_verdict(seed, profile)
+            .map_or(0, |run| run.events)
+    });
+    for number in 0.. {
+        if number >= MIN_RUNS && work >= material.work * *long_run {
+            break;
+        }
         let choice = trial.choice.on("small runs").at(number);
         let Some(attempt) = attempt(subject, plan, (trial, material), choice) else {
             break;
         };
-        if attempt.is_suspect && fails(subject, &finish(&attempt.added)) {
-            return attempt.added;
+        if attempt.is_suspect {
+            let completed = finish(&attempt.added);
+            if let Some(verdict) = failure(subject, &completed) {
+                return (completed, Some(verdict));
+            }
         }
+        work += attempt.work.max(1);
         // Only the seed's plan goes on until the servers must have recovered. A run whose reads
         // have stalled is the likeliest to violate liveness then.
         if kept.as_ref().is_none_or(|kept| !kept.is_stalled) {
             kept = Some(attempt);
         }
     }
-    kept.map(|attempt| attempt.added).unwrap_or_default()
+    let added = kept.map(|attempt| attempt.added).unwrap_or_default();
+    (finish(&added), None)
 }
 
 /// Returns `None` if the subject refuses the plan.
@@ -113,14 +147,9 @@ fn attempt<S: Subject>(
         short.events.retain(|event| event.at <= attempt.ended);
         short.events.sort_by_key(|event| event.at);
         short.end_at(attempt.ended);
-        attempt.is_suspect = fails(subject, &short);
+        attempt.is_suspect = failure(subject, &short).is_some();
     }
     Some(attempt)
-}
-
-fn fails(subject: &impl Subject, plan: &Plan) -> bool {
-    let verdict = subject.verdict(plan);
-    verdict.is_ok_and(|verdict| verdict.violation.is_some())
 }
 
 fn run<W: World, J: Observer<W::Machine>>(
@@ -130,7 +159,7 @@ fn run<W: World, J: Observer<W::Machine>>(
     choice: Choice,
     checker: Option<J>,
 ) -> Attempt {
-    let describe = |message: &[u8]| world.describe(message);
+    let describe = |message: &[u8], out: &mut dyn fmt::Write| world.describe_to(message, out);
     let race = Race::new(plan, (trial, material), choice, &describe);
     let mut engine = Engine::new(world, plan, (race, checker))
         .without_hash()
@@ -144,6 +173,7 @@ fn run<W: World, J: Observer<W::Machine>>(
     Attempt {
         added,
         ended: outcome.ended,
+        work: outcome.steps,
         is_suspect: outcome.violation.is_some(),
         is_stalled: outcome.observer.0.is_stalled(),
     }

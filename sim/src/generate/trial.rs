@@ -10,39 +10,49 @@ use super::small;
 use crate::engine::{Engine, Outcome, World};
 use crate::observer::Observer;
 use crate::plan::{Change, Plan, ScheduledChange};
-use crate::subject::{Subject, prepare};
+use crate::subject::{AnySubject, Subject, judged, prepare};
+use crate::sweep::Verdict;
 use chatroom_machine::Instant;
+use std::fmt;
 
 /// Returns the plan of a draft, with the changes of its trial run. If `is_checked`, a checker watches
-/// that run, and its outcome is returned too if it shows that the plan passes.
+/// that run, and the verdict on the plan is returned too if it is known by then.
 pub(crate) fn complete<S: Subject>(
     subject: &S,
     draft: &Draft<'_>,
     is_checked: bool,
-) -> (Plan, Option<Outcome<S::Judge>>) {
+) -> (Plan, Option<Verdict>) {
     let plan = &draft.plan;
     let Some((trial, finish)) = &draft.trial else {
         return (plan.clone(), None);
     };
     let finish = |added: &[ScheduledChange]| finish(plan.clone(), added);
     if let Tactic::Small(material) = &trial.tactic {
-        let added = small::search(subject, plan, (trial, material), finish);
-        return (finish(&added), None);
+        return small::search(subject, plan, (trial, material), finish);
     }
     let Ok((world, checker)) = prepare(subject, plan) else {
         // Whoever runs the plan gets the error.
         return (plan.clone(), None);
     };
     let (added, outcome) = run(&world, plan, trial, is_checked.then_some(checker));
-    if outcome.as_ref().is_some_and(|run| run.violation.is_some()) {
-        // A checker that stops the run also stops the nemesis. It may even be wrong, since it was
-        // prepared for fewer faults.
-        return complete(subject, draft, false);
-    }
     let completed = finish(&added);
+    if outcome.as_ref().is_some_and(|run| run.violation.is_some()) {
+        return match failure(subject, &completed) {
+            Some(verdict) => (completed, Some(verdict)),
+            // The checker was prepared for fewer faults, and has stopped the nemesis for nothing.
+            None => complete(subject, draft, false),
+        };
+    }
     // The trial run lacked whatever an operator does about its lost disks.
     let is_same_run = completed.events.len() == plan.events.len() + added.len();
-    (completed, outcome.filter(|_| is_same_run))
+    let outcome = outcome.filter(|_| is_same_run);
+    (completed, outcome.map(|run| judged::<S>(run).verdict))
+}
+
+/// Returns the verdict on a plan, if it is a violation.
+pub(super) fn failure(subject: &impl Subject, plan: &Plan) -> Option<Verdict> {
+    let verdict = subject.verdict(plan).ok();
+    verdict.filter(|verdict| verdict.violation.is_some())
 }
 
 /// Returns the changes that the nemesis makes. With a checker, also runs on to the end of the plan,
@@ -54,7 +64,7 @@ fn run<W: World, J: Observer<W::Machine>>(
     checker: Option<J>,
 ) -> (Vec<ScheduledChange>, Option<Outcome<J>>) {
     let is_checked = checker.is_some();
-    let describe = |message: &[u8]| world.describe(message);
+    let describe = |message: &[u8], out: &mut dyn fmt::Write| world.describe_to(message, out);
     let nemesis = Nemesis::new(plan, trial, &describe);
     let mut engine = Engine::new(world, plan, (nemesis, checker))
         .without_hash()

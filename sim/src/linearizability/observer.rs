@@ -3,7 +3,7 @@
 use super::accesses::{Access, classifier};
 use super::history::DEFAULT_BUDGET;
 use super::{History, Model, UNDECIDED, Verdict};
-use crate::lines::{ByLine, LineObserver};
+use crate::lines::{self, ByLine, LineObserver};
 use crate::names::Client;
 use crate::observer::{Context, Event, Observer, Violation};
 use crate::sometimes::Sometimes;
@@ -386,7 +386,7 @@ impl<M: Machine, S: Model> LineObserver<M> for Checker<S> {
         client: Client,
         line: &[u8],
     ) -> Result<(), Violation> {
-        self.sent(context.step, client, &String::from_utf8_lossy(line))
+        self.sent(context.step, client, &lines::text(line))
     }
 
     fn client_received(
@@ -395,7 +395,7 @@ impl<M: Machine, S: Model> LineObserver<M> for Checker<S> {
         client: Client,
         line: &[u8],
     ) -> Result<(), Violation> {
-        self.received(context.step, client, &String::from_utf8_lossy(line))
+        self.received(context.step, client, &lines::text(line))
     }
 
     fn observe(

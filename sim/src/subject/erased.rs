@@ -92,6 +92,10 @@ impl World for ErasedWorld {
         self.0.describe(message)
     }
 
+    fn describe_to(&self, message: &[u8], out: &mut dyn std::fmt::Write) -> bool {
+        self.0.describe_to(message, out)
+    }
+
     fn describe_record(&self, volume: VolumeId, record: &[u8]) -> Option<String> {
         self.0.describe_record(volume, record)
     }

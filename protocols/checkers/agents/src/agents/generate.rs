@@ -171,7 +171,7 @@ impl Clients {
 impl Commands for Clients {
     const NAME: &'static str = "agents";
     const LISTENER: ListenerId = MASTERS;
-    const SMALL_RUNS: u8 = 5;
+    const SMALL_WORK: u8 = 1;
 
     fn faults(&self) -> FaultModel {
         FaultModel {

@@ -128,7 +128,7 @@ impl Clients {
 impl Commands for Clients {
     const NAME: &'static str = "chat";
     const LISTENER: ListenerId = MASTERS;
-    const SMALL_RUNS: u8 = 0;
+    const SMALL_WORK: u8 = 0;
 
     fn faults(&self) -> FaultModel {
         FaultModel {

@@ -34,7 +34,7 @@ fn request(choice: Choice) -> String {
 impl Commands for Clients {
     const NAME: &'static str = "chain";
     const LISTENER: ListenerId = MASTERS;
-    const SMALL_RUNS: u8 = 0;
+    const SMALL_WORK: u8 = 0;
 
     fn faults(&self) -> FaultModel {
         FaultModel {

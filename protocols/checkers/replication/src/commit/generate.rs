@@ -180,7 +180,7 @@ fn add_cascade(builder: &mut PlanBuilder<'_, Clients>, choice: Choice) {
 impl Commands for Clients {
     const NAME: &'static str = "commit";
     const LISTENER: ListenerId = MASTERS;
-    const SMALL_RUNS: u8 = 0;
+    const SMALL_WORK: u8 = 0;
 
     fn faults(&self) -> FaultModel {
         FaultModel {

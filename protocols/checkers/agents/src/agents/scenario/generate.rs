@@ -26,7 +26,7 @@ struct OnlyFaults;
 impl Commands for OnlyFaults {
     const NAME: &'static str = SCENARIO;
     const LISTENER: ListenerId = MASTERS;
-    const SMALL_RUNS: u8 = 0;
+    const SMALL_WORK: u8 = 0;
 
     fn faults(&self) -> FaultModel {
         FaultModel {
