@@ -8,10 +8,12 @@ use chatroom_sim::generate::Profile;
 use chatroom_sim::observer::Violation;
 use chatroom_sim::plan::Plan;
 use chatroom_sim::shrink::Budget;
-use chatroom_sim::subject::{AnySubject, sweep_seed};
+use chatroom_sim::subject::{AnySubject, record, sweep_seed};
 use chatroom_sim::sweep::{Sweep, SweepReport};
+use chatroom_sim::trace::Format;
 use std::ops::Range;
 use std::path::Path;
+use std::thread;
 use std::time::Duration;
 
 /// Where a test saves the plan of a failure, relative to the package's folder.
@@ -22,7 +24,9 @@ const REPLAYED: &str = "sim-failures/replayed";
 impl<P: Protocol + 'static> Simulation<P> {
     /// Runs one simulation for each seed, and asserts that none violates a property. Prints
     /// warnings to standard error about anything that could not be checked, and about common
-    /// mistakes in the protocol.
+    /// mistakes in the protocol. `cargo test -- --show-output` also shows what the sweep has counted.
+    ///
+    /// The sweep uses [all processors](Self::jobs). Its result does not depend on their number.
     ///
     /// # Panics
     /// If a run violates a property. The panic message is then the report of the first violation,
@@ -34,12 +38,14 @@ impl<P: Protocol + 'static> Simulation<P> {
     pub fn assert_passes(&self, profile: Profile, seeds: Range<u64>) {
         assert!(!seeds.is_empty(), "the range {seeds:?} has no seed");
         self.warn_of_mistakes();
-        let report = self.sweep(profile, seeds.clone());
+        let processors = thread::available_parallelism().map_or(1, usize::from);
+        let report = self.sweep(profile, seeds.clone(), processors);
         if let Some((seed, violation)) = report.first {
             announce_shrinking(seed, &violation);
             let failure = Failure::within(self, (seed, profile), violation, self.budget, "");
             panic!("{}", save(self, failure, FAILURES));
         }
+        print!("{}", counts(&report, profile));
         let further = (seeds.end..u64::MAX).map(|seed| sweep_seed(self, seed, profile).sometimes);
         if let Some(shortfall) = report.waivers.shortfall(report.seeds, further) {
             panic!("{shortfall}");
@@ -90,16 +96,40 @@ impl<P: Protocol + 'static> Simulation<P> {
     /// Returns the first seed that violates a property, with the violation. Use this to test that
     /// your properties detect an injected bug. If there is none, prints to standard error what could
     /// not be checked.
+    ///
+    /// This uses one thread [by default](Self::jobs): such tests tend to be many, and to end early.
     #[must_use]
     pub fn first_violation(&self, profile: Profile, seeds: Range<u64>) -> Option<(u64, Violation)> {
-        self.sweep(profile, seeds).first
+        self.sweep(profile, seeds, 1).first
     }
 
-    /// Uses one thread, since the test harness runs tests in parallel.
-    fn sweep(&self, profile: Profile, seeds: Range<u64>) -> SweepReport {
+    /// Runs one seed, and returns its trace: a line for each event, and then the violation, if any.
+    #[must_use]
+    pub fn trace(&self, profile: Profile, seed: u64) -> String {
+        self.trace_plan(&self.plan(seed, profile).to_string())
+    }
+
+    /// Like [`trace`](Self::trace), for a saved plan.
+    ///
+    /// # Panics
+    /// If `plan` is not a valid plan.
+    #[must_use]
+    #[track_caller]
+    pub fn trace_plan(&self, plan: &str) -> String {
+        match Plan::parse(plan.as_bytes()).and_then(|plan| record(self, &plan)) {
+            Ok((recorder, None)) => recorder.write(Format::Text) + "no violation\n",
+            Ok((recorder, Some(Violation { property, text, .. }))) => {
+                recorder.write(Format::Text) + &format!("violates {property}: {text}\n")
+            }
+            Err(error) => panic!("the plan is invalid: {error}"),
+        }
+    }
+
+    fn sweep(&self, profile: Profile, seeds: Range<u64>, default_jobs: usize) -> SweepReport {
+        let count = seeds.size_hint().0;
         let sweep = Sweep {
             seeds,
-            jobs: 1,
+            jobs: self.jobs.unwrap_or(default_jobs).min(count),
             time: None,
         };
         let report = sweep.run(|seed| sweep_seed(self, seed, profile), &mut |_| {});
@@ -108,6 +138,23 @@ impl<P: Protocol + 'static> Simulation<P> {
         }
         report
     }
+}
+
+/// Returns what a sweep has done, in the words of `sim sweep`.
+fn counts(report: &SweepReport, profile: Profile) -> String {
+    let SweepReport {
+        seeds,
+        events,
+        sometimes,
+        ..
+    } = report;
+    let seconds = report.simulated / 1_000_000;
+    let mut text =
+        format!("{seeds} seeds of {profile}, {events} events, {seconds} simulated seconds\n");
+    for (case, count) in sometimes.iter() {
+        text += &format!("{count:>12}  {case}\n");
+    }
+    text + &sometimes.activity.to_string()
 }
 
 /// Saves a failure's plan and its diagram, and returns its report.

@@ -2,6 +2,7 @@
 
 use super::*;
 use chatroom_sim::generate::WARM_UP;
+use chatroom_sim::observer::{self, Observer, Violation};
 use chatroom_sim::plan::ScheduledChange;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -207,4 +208,96 @@ fn always_sees_every_change_and_no_heartbeat() {
         count.load(Relaxed)
     };
     assert_eq!(checks(60_000_000), checks(3_000_000));
+}
+
+#[test]
+fn writes_are_rare_in_some_runs() {
+    let share_of_reads = |plan: &Plan| {
+        let lines = plan
+            .events
+            .iter()
+            .filter_map(request)
+            .flat_map(|(_, text)| text.lines());
+        100 * lines.clone().filter(|line| line.ends_with(" get")).count() / lines.count()
+    };
+    let shares: Vec<_> = plans(&cells(), Profile::Calm, 20)
+        .iter()
+        .map(share_of_reads)
+        .collect();
+    assert!(shares.iter().any(|share| *share < 45), "{shares:?}");
+    assert!(shares.iter().any(|share| *share > 60), "{shares:?}");
+}
+
+#[test]
+fn a_draw_per_run_is_the_same_for_all_its_requests() {
+    let simulation = Simulation::<Tickets>::new(|_, choice| choice.per_run().bits());
+    let draws = plans(&simulation, Profile::Swarm, 20)
+        .into_iter()
+        .map(|plan| {
+            let lines = plan
+                .events
+                .iter()
+                .filter_map(request)
+                .flat_map(|(_, text)| text.lines());
+            let draws: BTreeSet<_> = lines.map(str::to_owned).collect();
+            assert_eq!(draws.len(), 1, "{plan}");
+            draws
+        });
+    assert_eq!(draws.collect::<BTreeSet<_>>().len(), 20);
+}
+
+#[test]
+fn any_number_of_threads_reports_the_same_seed_and_its_trace_shows_why() {
+    let simulation = unique_tickets().configure(|config| config.protocol = true);
+    let first = |jobs| {
+        simulation
+            .clone()
+            .jobs(jobs)
+            .first_violation(Profile::Crash, 0..200)
+    };
+    let (seed, violation) = first(1).unwrap();
+    assert_eq!(first(5), Some((seed, violation.clone())));
+    let trace = simulation.trace(Profile::Crash, seed);
+    assert!(trace.contains(" event: issued 1\n"), "{trace}");
+    assert!(trace.ends_with(&format!(
+        "violates {}: {}\n",
+        violation.property, violation.text
+    )));
+    assert!(
+        unique_tickets()
+            .trace(Profile::Crash, seed)
+            .ends_with("no violation\n")
+    );
+}
+
+#[test]
+fn an_observer_without_the_plan_sees_every_event_of_a_single_run() {
+    struct Steps(u64);
+    impl<M: chatroom_machine::Machine> Observer<M> for Steps {
+        fn observe(
+            &mut self,
+            cx: &observer::Context<'_, M>,
+            _: &observer::Event<'_, M::Event>,
+        ) -> Result<(), Violation> {
+            assert_eq!(cx.step, self.0);
+            self.0 += 1;
+            Ok(())
+        }
+    }
+    let runs = Arc::new(AtomicU64::new(0));
+    let counter = Arc::clone(&runs);
+    let simulation = tickets().observe_with(move || {
+        counter.fetch_add(1, Relaxed);
+        Steps(0)
+    });
+    let long = plans(&tickets(), Profile::Crash, 10)
+        .into_iter()
+        .filter(|plan| !is_small(plan));
+    for plan in long {
+        assert_eq!(
+            sweep_seed(&simulation, plan.seed, Profile::Crash).violation,
+            None
+        );
+        assert_eq!(runs.swap(0, Relaxed), 1);
+    }
 }
