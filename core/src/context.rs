@@ -139,6 +139,10 @@ impl<'a, E> Context<'a, E> {
         if body.is_empty() || !self.source.is_in_command(body) {
             return self.mesh.broadcast_any(self.out, body);
         }
+        if cfg!(debug_assertions) {
+            // A short body has a valid length, but may end within a character.
+            self.mesh.check_body(body);
+        }
         let padded = self.padded(body);
         if !padded.is_some_and(|padded| self.mesh.broadcast_short(self.out, padded, body.len())) {
             self.mesh.check_body(body);

@@ -9,6 +9,7 @@ use chatroom_machine::{
     Action, Checked, Checks, Conn, Dialled, Disconnect, Duration, Incoming, Instant, Machine,
     gather,
 };
+use chatroom_test_drivers::Solo;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
@@ -280,4 +281,57 @@ fn a_client_that_sends_frames_gets_the_status_as_a_frame() {
     let (length, status) = reply.split_once('-').unwrap();
     assert!(status.starts_with("status id=0 "), "{reply}");
     assert_eq!(length.parse(), Ok(status.len()));
+}
+
+/// Sends only text, but broadcasts the first byte of each command.
+#[derive(Clone, Debug, Hash)]
+struct Initials;
+
+impl Protocol for Initials {
+    const WORD: &'static str = "initials";
+    const FAST_PATHS: FastPaths<Self> = FastPaths {
+        batch: Some(|initials, batch| batch.pass_to(initials)),
+        ..FastPaths::NONE
+    };
+    type Event = NoEvent;
+    type Options = ();
+    type Command<'a> = &'a str;
+
+    fn new(_: &Config) -> Self {
+        Self
+    }
+
+    fn longest_command(_: &Limits) -> usize {
+        1000
+    }
+
+    fn parse<'a>(_: &Limits, line: &'a str) -> Result<&'a str, String> {
+        Ok(line)
+    }
+
+    fn message(
+        &mut self,
+        _: &mut Context<'_, NoEvent>,
+        _: u32,
+        _: Conn,
+        _: &[u8],
+    ) -> Result<Receipt, CloseReason> {
+        Ok(Receipt::Kept)
+    }
+
+    fn command(&mut self, cx: &mut Context<'_, NoEvent>, _: Conn, line: &str) {
+        cx.broadcast(&line.as_bytes()[..1]);
+    }
+}
+
+#[test]
+#[cfg_attr(debug_assertions, should_panic = "a message that is not UTF-8")]
+fn half_a_character_is_noticed_within_a_batch() {
+    let node = Node::<Initials>::new(Config::new(0, 2)).expect("within bounds");
+    let mut s = Solo::started(node);
+    s.peer(1);
+    let client = s.client();
+    // The send log needs room for a padded line, and the input bytes after it.
+    let others = "a\n".repeat(100);
+    s.send(client, &format!("{others}\u{e4}\n{others}"));
 }
