@@ -33,15 +33,12 @@ impl Choice {
         Self { value: root, root }
     }
 
-    /// Returns a source of randomness that is the same for all choices of one seed. A workload draws
-    /// from it what should hold for a whole run, as in `choice.per_run().on("keys").between(1, 8)`.
+    /// Returns a source of randomness that depends only on the seed and on `purpose`. A workload draws
+    /// from it what should hold for a whole run, as in `choice.per_run("keys").between(1, 8)`.
     #[must_use]
-    pub const fn per_run(self) -> Self {
-        Self {
-            value: self.root,
-            ..self
-        }
-        .on("per run")
+    pub const fn per_run(self, purpose: &str) -> Self {
+        let value = self.root;
+        Self { value, ..self }.on("per run").on(purpose)
     }
 
     /// Derives an independent source of randomness for the label `purpose`.

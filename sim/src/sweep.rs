@@ -129,13 +129,16 @@ impl Sweep {
             }
         };
         std::thread::scope(|scope| {
-            for _ in 1..self.jobs.clamp(1, 256) {
-                // If the system has no more threads, the others do the work.
-                let _ = std::thread::Builder::new()
-                    .stack_size(STACK)
-                    .spawn_scoped(scope, worker);
+            // The caller only waits, because its stack may be smaller. If the system has no more
+            // threads, the others do the work.
+            let threads = if self.jobs > 1 { self.jobs.min(256) } else { 0 };
+            let spawn = |_: &usize| {
+                let builder = std::thread::Builder::new().stack_size(STACK);
+                builder.spawn_scoped(scope, worker).is_ok()
+            };
+            if (0..threads).take_while(spawn).count() == 0 {
+                worker();
             }
-            worker();
         });
         let Shared {
             mut report, panic, ..

@@ -449,6 +449,27 @@ impl<P: Protocol + 'static> Simulation<P> {
     ///
     /// After a fault beyond the fault model, the checker gets no more events, not even the last one.
     /// So report a violation of safety as soon as it shows.
+    ///
+    /// ```
+    /// use chatroom_simulation::chatroom_machine::Machine;
+    /// use chatroom_simulation::chatroom_sim::observer::{Context, Event, Observer, Violation};
+    ///
+    /// /// Counts the bytes that servers write, with those of handshakes and heartbeats.
+    /// #[derive(Default)]
+    /// struct Traffic(usize);
+    ///
+    /// impl<M: Machine> Observer<M> for Traffic {
+    ///     fn observe(&mut self, cx: &Context<'_, M>, event: &Event<'_, M::Event>) -> Result<(), Violation> {
+    ///         if let Event::Sent { bytes, .. } = event {
+    ///             self.0 += bytes.len();
+    ///         }
+    ///         Violation::unless(self.0 < 1 << 20, "traffic", [cx.step], || "over 1 MiB".into())
+    ///     }
+    /// }
+    /// # fn add<P: chatroom_simulation::Protocol + 'static>(simulation: chatroom_simulation::Simulation<P>) {
+    /// simulation.observe_with(Traffic::default);
+    /// # }
+    /// ```
     pub fn observe_with<O: Observer<Node<P>> + 'static>(
         mut self,
         new: impl Fn() -> O + Send + Sync + 'static,

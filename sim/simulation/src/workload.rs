@@ -55,7 +55,8 @@ impl<'a> Workload<'a> {
 
     /// Draws a request, and another one in place of each write that this run drops.
     fn line(&self, choice: Choice) -> String {
-        let draw = |choice| (self.request)(self.next_id(), choice);
+        let id = self.next_id();
+        let draw = |choice| (self.request)(id, choice);
         let mut line = draw(choice);
         for attempt in (0..REDRAWS).map(|index| choice.on("redraw").at(index)) {
             let is_write = |conflicts: &Conflicts<'_>| conflicts.is_write(&line);
@@ -167,7 +168,10 @@ impl Commands for Workload<'_> {
         let at = builder.heal + 200 * MS + patience.as_micros();
         builder.open(host, FINAL_CLIENT, at);
         for (number, count) in [(FINAL_CLIENT, FINAL_REQUESTS), (0, OLD_CLIENTS_REQUESTS)] {
-            let requests = self.burst(number, choice.at(number.into()), count);
+            // Writes are not rare here, or some runs would not show that they are possible again.
+            let choice = choice.at(number.into());
+            let line = |index| (self.request)(self.next_id(), choice.at(index)) + "\n";
+            let requests = (0..count).map(line).collect::<String>().into_bytes();
             builder.say(host, number, at + CLIENT_DELAY.as_micros(), requests);
         }
     }

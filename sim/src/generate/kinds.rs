@@ -49,8 +49,9 @@ fn hash(first: Label, second: Label) -> u64 {
 /// the type and its variant, or else the first word. `None` if the message has no description.
 pub(super) fn of_message(body: &[u8], describe: DescribeTo<'_>) -> Option<u64> {
     let mut names = Names::default();
-    // A decoder may panic on corrupted bytes.
-    let is_described = panics::catch(|| describe(body, &mut names)).unwrap_or(false);
+    // A decoder may panic on corrupted bytes, and a `Debug` when the sink has had enough.
+    let outcome = panics::catch(|| describe(body, &mut names));
+    let is_described = outcome.unwrap_or(names.second.is_some());
     names.end_word();
     let first = names.first.or(names.any).unwrap_or(Label::EMPTY);
     is_described.then(|| hash(first, names.second.unwrap_or(Label::EMPTY)))
@@ -106,6 +107,18 @@ mod tests {
     fn of_words<'a>(mut words: impl Iterator<Item = &'a str>) -> Option<u64> {
         let first = Choice::seed(0).on(words.next()?);
         Some(first.on(words.next().unwrap_or_default()).bits())
+    }
+
+    #[test]
+    fn a_description_may_unwrap_its_writes() {
+        let describe = |_: &[u8], out: &mut dyn fmt::Write| {
+            out.write_str("Message(Vote { term: 1 })").unwrap();
+            true
+        };
+        assert_eq!(
+            of_message(&[], &describe),
+            of_words(["Message", "Vote"].into_iter())
+        );
     }
 
     proptest! {

@@ -229,8 +229,21 @@ fn writes_are_rare_in_some_runs() {
 }
 
 #[test]
+fn writes_are_not_rare_among_the_final_requests() {
+    for plan in plans(&cells().servers(5), Profile::Calm, 40) {
+        let last = plan
+            .events
+            .iter()
+            .filter(|event| event.at > plan.phases.heal);
+        let lines = last.filter_map(request).flat_map(|(_, text)| text.lines());
+        let reads = lines.clone().filter(|line| line.ends_with(" get")).count();
+        assert!(10 * reads < 6 * lines.count(), "{plan}");
+    }
+}
+
+#[test]
 fn a_draw_per_run_is_the_same_for_all_its_requests() {
-    let simulation = Simulation::<Tickets>::new(|_, choice| choice.per_run().bits());
+    let simulation = Simulation::<Tickets>::new(|_, choice| choice.per_run("bits").bits());
     let draws = plans(&simulation, Profile::Swarm, 20)
         .into_iter()
         .map(|plan| {
