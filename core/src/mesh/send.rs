@@ -62,12 +62,12 @@ impl Mesh {
         length: usize,
     ) -> bool {
         let queued = self.log.retained() as usize + self.unicast;
+        let prefix = self.padded_prefix.as_ref();
         let is_done = self.lagging == self.up
             && self.up > 0
             && out.dropped.is_none()
             && queued + 2 * WINDOW <= self.limits.lag
-            && (self.padded_prefix.as_ref())
-                .is_some_and(|prefix| self.log.append_short(prefix, padded, length));
+            && prefix.is_some_and(|prefix| self.log.append_short(prefix, padded, length));
         self.count += u64::from(is_done);
         is_done
     }

@@ -217,7 +217,11 @@ fn the_servers_of_a_run_share_their_settings() {
             let settings = cluster.servers().map(|(_, server)| server.setting);
             collected.lock().unwrap().extend(settings);
         });
-    simulation.assert_passes(Profile::Crash, 0..3);
+    let plans = [0, 1, 2].map(|seed| simulation.plan(seed, Profile::Crash));
+    seen.lock().unwrap().clear();
+    for plan in plans {
+        simulation.assert_plan_passes(&plan.to_string());
+    }
     assert_eq!(seen.lock().unwrap().len(), 3);
 }
 
