@@ -3,6 +3,9 @@
 
 #[cfg(not(feature = "std"))]
 pub(crate) use by_tables as crc32c;
+// A feature cannot remove a dependency, and Cargo would report this one as unused.
+#[cfg(feature = "std")]
+use crc as _;
 #[cfg(feature = "std")]
 pub(crate) use crc32c::crc32c_append as crc32c;
 
