@@ -95,6 +95,7 @@ mod event;
 mod history;
 mod log;
 
+pub use chatroom_core::{LINKS, MASTERS};
 pub use event::ChatEvent;
 pub use history::HISTORY;
 
