@@ -63,6 +63,9 @@ class Script:
             self.say(sender)
             self.lines += self.random.choice([[], ["sleep 100"], ["sleep 300"]])
         self.read()
+        # The receiver keeps ending the silent link, and each time the sender misses it for a moment. That is so
+        # regular that all simulated runs may look at other moments than real servers do.
+        self.lines.pop(1 + 2 * (sender - self.size))
         self.lines.append(f"{sender} release {receiver}")
 
     def cut(self, one: int, other: int) -> None:
