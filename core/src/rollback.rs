@@ -173,8 +173,8 @@ impl RollbackDetector {
         let mut record = String::with_capacity(128);
         // Writing to a string does not fail.
         let _ = write!(record, "servers={} epoch={}", self.servers, self.epoch);
-        for (id, DiskVersion { epoch, records }) in &self.peers {
-            let _ = write!(record, " {id}={epoch}.{records}");
+        for (id, disk_version) in &self.peers {
+            let _ = write!(record, " {id}={disk_version}");
         }
         if let Some(after) = self.recovered.filter(|_| self.detected_by.is_some()) {
             let gap = self.gap.unwrap_or(Gap {

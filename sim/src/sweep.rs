@@ -15,7 +15,7 @@ use watch::Watch;
 /// The number of seeds after which every expected coverage counter of a sweep should be above zero.
 pub const SEEDS_FOR_ALL_CASES: u64 = 2_000;
 
-/// The stack of each further thread, in bytes: as large as that of a program's first thread.
+/// The stack of each thread that a sweep starts, in bytes: as large as that of a program's first thread.
 const STACK: usize = 8 << 20;
 
 /// The seeds to run, and the limits.

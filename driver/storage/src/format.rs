@@ -72,7 +72,7 @@ impl Mark {
     }
 }
 
-/// Returns whether all bytes are zero. Without an early exit, the compiler can vectorize this.
+/// Returns whether all bytes are zero.
 fn is_zero(bytes: &[u8]) -> bool {
     // This is one call of `memcmp` for each block, which is fast even in a debug build.
     let mut blocks = bytes.chunks(BLOCK_SIZE);

@@ -869,24 +869,11 @@ impl<D: Disk> Store<D> {
 }
 
 fn segment_name(volume: &Volume, first: u64) -> String {
-    // Padding with `format!` took a fiftieth of a simulation's time.
-    let mut digits = [b'0'; 20];
-    let mut rest = first;
-    for digit in digits
-        .iter_mut()
-        .rev()
-        .take(first.max(1).ilog10() as usize + 1)
-    {
-        *digit += (rest % 10) as u8;
-        rest /= 10;
-    }
-    [
-        volume.name,
-        "-",
-        str::from_utf8(&digits).expect("digits"),
-        ".log",
-    ]
-    .concat()
+    // Padding with `format!` is slow enough to show in a simulation's profile.
+    let mut buffer = core::fmt::NumBuffer::new();
+    let digits = first.format_into(&mut buffer);
+    let zeros = &"00000000000000000000"[digits.len()..];
+    [volume.name, "-", zeros, digits, ".log"].concat()
 }
 
 fn temporary(name: &str) -> String {

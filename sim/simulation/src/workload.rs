@@ -71,6 +71,16 @@ impl<'a> Workload<'a> {
     }
 }
 
+/// Draws `count` lines, and returns them with their newlines.
+fn joined(choice: Choice, count: u64, line: impl Fn(Choice) -> String) -> Vec<u8> {
+    let mut lines = String::new();
+    for index in 0..count {
+        lines += &line(choice.at(index));
+        lines.push('\n');
+    }
+    lines.into_bytes()
+}
+
 pub(crate) fn draft<P: Protocol + 'static>(
     simulation: &Simulation<P>,
     seed: u64,
@@ -119,12 +129,7 @@ impl Commands for Workload<'_> {
     }
 
     fn burst(&self, _: u8, choice: Choice, count: u64) -> Vec<u8> {
-        let mut lines = String::new();
-        for index in 0..count {
-            lines += &self.line(choice.at(index));
-            lines.push('\n');
-        }
-        lines.into_bytes()
+        joined(choice, count, |choice| self.line(choice))
     }
 
     fn small_request(&self, is_read: bool, choice: Choice) -> Vec<u8> {
@@ -169,9 +174,8 @@ impl Commands for Workload<'_> {
         builder.open(host, FINAL_CLIENT, at);
         for (number, count) in [(FINAL_CLIENT, FINAL_REQUESTS), (0, OLD_CLIENTS_REQUESTS)] {
             // Writes are not rare here, or some runs would not show that they are possible again.
-            let choice = choice.at(number.into());
-            let line = |index| (self.request)(self.next_id(), choice.at(index)) + "\n";
-            let requests = (0..count).map(line).collect::<String>().into_bytes();
+            let line = |choice| (self.request)(self.next_id(), choice);
+            let requests = joined(choice.at(number.into()), count, line);
             builder.say(host, number, at + CLIENT_DELAY.as_micros(), requests);
         }
     }
