@@ -10,7 +10,7 @@
 //! - *Interruptions*: whoever sends one kind of message leaves such a majority, with a backlog.
 //! - *Rollback*: one disk is restored from an old image, if [`FaultModel::notices_old_disks`].
 //! - *Small*: a few conflicting requests meet faults between single messages. The seed tries
-//!   [several such runs](Commands::SMALL_WORK), and keeps the first that fails.
+//!   [several such runs](Shares::small_work), and keeps the first that fails.
 //!
 //! The generator returns a [`Draft`]. A [subject](crate::subject) completes all but scattered drafts
 //! in a *trial run*, in which clients send a steady stream of requests. The trial run also injects
@@ -45,6 +45,7 @@ pub use draft::Draft;
 pub use fault_model::FaultModel;
 pub use faults::add_fault;
 pub use profile::{Families, Profile};
+pub use schedule::Shares;
 
 use crate::names::{Client, Host};
 use crate::plan::{
@@ -80,13 +81,8 @@ pub trait Commands {
     const NAME: &'static str;
     /// The listener that clients connect to.
     const LISTENER: ListenerId;
-    /// Some seeds try small runs, until those have had as many events as this many long runs. 0 turns
-    /// them off.
-    ///
-    /// A small run has no steady clients, and none of the [`add_requests`](Self::add_requests).
-    /// Instead, client 0 of each host connects when it has a [`small_request`](Self::small_request)
-    /// to send. The last of those read at every server, before and after a restart.
-    const SMALL_WORK: u8 = 2;
+    /// How a sweep divides its work between the schedules.
+    const SHARES: Shares = Shares::BROAD;
 
     /// Returns the faults that the protocol claims to tolerate.
     fn faults(&self) -> FaultModel {
@@ -181,10 +177,11 @@ pub fn generate<'a, C: Commands + 'a>(
     let choice = Choice::seed(seed).on(C::NAME);
     let schedule = Schedule::draw::<C>(profile, choice);
     let is_bare = matches!(schedule, Schedule::Majority | Schedule::Interruptions);
+    let is_three = choice.on("three").below(100) < C::SHARES.three_servers.into();
     let hosts = match choice.on("hosts").below(16) {
         index if schedule == Schedule::Small => small::HOSTS[index as usize],
         // Three servers need the fewest faults in a row to lose a majority's knowledge.
-        _ if schedule != Schedule::Scattered && choice.on("three").chance(600) => 3,
+        _ if schedule != Schedule::Scattered && is_three => 3,
         // Two majorities of an even number of servers share at least two.
         ..10 if is_bare => 3,
         _ if is_bare => 5,

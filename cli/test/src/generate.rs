@@ -6,7 +6,7 @@ use crate::grid::{FAILURES, REPEATS, SHARDS, SLOW};
 use crate::{DAY, HOUR, MS, SECOND};
 use chatroom_core::MASTERS;
 use chatroom_machine::{Duration, Instant, ListenerId};
-use chatroom_sim::generate::{Commands, FaultModel, PlanBuilder, Profile, generate_for};
+use chatroom_sim::generate::{Commands, FaultModel, PlanBuilder, Profile, Shares, generate_for};
 use chatroom_sim::names::Host;
 use chatroom_sim::plan::{Change, CrashMode, Direction, DiskFault, Plan};
 use chatroom_sim::random::Choice;
@@ -20,7 +20,7 @@ struct OnlyFaults;
 impl Commands for OnlyFaults {
     const NAME: &'static str = "entities";
     const LISTENER: ListenerId = MASTERS;
-    const SMALL_WORK: u8 = 0;
+    const SHARES: Shares = Shares::LONG_RUNS;
 
     fn faults(&self) -> FaultModel {
         FaultModel {

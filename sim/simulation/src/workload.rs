@@ -6,7 +6,7 @@ use crate::slowness::Slowness;
 use chatroom_core::{MASTERS, Protocol};
 use chatroom_machine::{Duration, ListenerId};
 use chatroom_sim::generate::{
-    Commands, Draft, FaultModel, MS, PlanBuilder, Profile, generate, generate_for,
+    Commands, Draft, FaultModel, MS, PlanBuilder, Profile, Shares, generate, generate_for,
 };
 use chatroom_sim::names::{Client, Host};
 use chatroom_sim::plan::{Change, Plan};
@@ -122,7 +122,15 @@ pub(crate) fn draft<P: Protocol + 'static>(
 impl Commands for Workload<'_> {
     const NAME: &'static str = "simulation";
     const LISTENER: ListenerId = MASTERS;
-    const SMALL_WORK: u8 = 5;
+    // The core is not under test. For the same CPU time, a bare majority finds a protocol's own bugs several
+    // times as often as scattered faults, and so do three servers in comparison with more.
+    const SHARES: Shares = Shares {
+        storm: 20,
+        majority: 45,
+        interruptions: 22,
+        three_servers: 80,
+        small_work: 7,
+    };
 
     fn faults(&self) -> FaultModel {
         self.faults

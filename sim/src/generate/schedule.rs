@@ -3,6 +3,45 @@
 use super::{Commands, Families, Profile};
 use crate::random::Choice;
 
+/// How a sweep divides its work between [the schedules](super). Evaluate any change to these shares with
+/// `tools/bench/detection.py` and `tools/bench/versus_release.py`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Shares {
+    /// The percentage of long runs that are storms.
+    pub storm: u8,
+    /// The percentage that exchange the members of a bare majority.
+    pub majority: u8,
+    /// The percentage with interruptions. The remaining long runs have scattered faults.
+    pub interruptions: u8,
+    /// The percentage of the runs of those three schedules that get three servers. The others draw their
+    /// number, which may be three too.
+    pub three_servers: u8,
+    /// Some seeds try small runs, until those have had as many events as this many long runs. 0 turns
+    /// them off.
+    ///
+    /// A small run has no steady clients, and none of the [`add_requests`](Commands::add_requests).
+    /// Instead, client 0 of each host connects when it has a [`small_request`](Commands::small_request)
+    /// to send. The last of those read at every server, before and after a restart.
+    pub small_work: u8,
+}
+
+impl Shares {
+    /// For servers whose links, buffers and storage are under test too. Their bugs need scattered faults.
+    pub const BROAD: Self = Self {
+        storm: 20,
+        majority: 30,
+        interruptions: 25,
+        three_servers: 60,
+        small_work: 2,
+    };
+
+    /// Like [`BROAD`](Self::BROAD), without small runs.
+    pub const LONG_RUNS: Self = Self {
+        small_work: 0,
+        ..Self::BROAD
+    };
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Schedule {
     /// Independent faults of every family.
@@ -22,16 +61,17 @@ pub(super) enum Schedule {
 }
 
 impl Schedule {
-    /// A seed of small runs costs several long runs. Evaluate any change to these shares with
-    /// `tools/bench/detection.py`.
     pub(super) fn draw<C: Commands>(profile: Profile, choice: Choice) -> Self {
-        match (profile, choice.on("has rounds").below(100)) {
+        let shares = C::SHARES;
+        match (profile, choice.on("has rounds").below(100) as u8) {
             (Profile::Calm | Profile::Bytes, _) => Self::Scattered,
-            _ if C::SMALL_WORK > 0 && choice.on("is small").chance(60) => Self::Small,
-            (_, ..20) => Self::Storm,
-            (_, 20..50) => Self::Majority,
-            (_, 50..75) => Self::Interruptions,
-            (_, 75..) => Self::Scattered,
+            _ if shares.small_work > 0 && choice.on("is small").chance(60) => Self::Small,
+            (_, at) if at < shares.storm => Self::Storm,
+            (_, at) if at < shares.storm + shares.majority => Self::Majority,
+            (_, at) if at < shares.storm + shares.majority + shares.interruptions => {
+                Self::Interruptions
+            }
+            _ => Self::Scattered,
         }
     }
 

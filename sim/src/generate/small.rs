@@ -31,7 +31,7 @@ const EARLY_READS: usize = 16;
 /// What the small runs of a seed may consist of.
 #[derive(Clone, Debug)]
 pub(super) struct Material {
-    /// See [`Commands::SMALL_WORK`].
+    /// See [`Shares::small_work`](super::Shares::small_work).
     work: u64,
     /// A seed with one long run, and its profile.
     long_run: (u64, Profile),
@@ -61,7 +61,7 @@ impl<C: Commands> PlanBuilder<'_, C> {
             indices.by_ref().take(count).map(request).collect()
         };
         Tactic::Small(Material {
-            work: C::SMALL_WORK.into(),
+            work: C::SHARES.small_work.into(),
             long_run: (long_seed, profile),
             families: self.families,
             has_volumes: self.faults.has_volumes,

@@ -1,7 +1,8 @@
 //! Learns from a model which requests only read.
 
 use super::{Model, Request};
-use std::collections::BTreeMap;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, HashSet};
 
 /// How many states of each key a request is tried on.
 const STATES: usize = 16;
@@ -27,10 +28,17 @@ pub(super) fn classifier<S: Model, F: Fn(&str) -> Request<S::Operation>>(
             }
         }
     }
+    // A workload repeats its reads, and they take longest, since no state rules them out.
+    let reads = RefCell::new(HashSet::new());
     move |line| {
         let Request::Operation(key, operation) = parse(line) else {
             return None;
         };
+        let request = (key, operation);
+        if reads.borrow().contains(&request) {
+            return Some((request.0, true));
+        }
+        let (key, operation) = request;
         let outputs = keys.get(&key).into_iter().flatten().map(|before| {
             let mut after = before.clone();
             let output = after.apply(&operation);
@@ -38,6 +46,10 @@ pub(super) fn classifier<S: Model, F: Fn(&str) -> Request<S::Operation>>(
         });
         let outputs: Option<Vec<_>> = outputs.collect();
         let varies = |outputs: Vec<_>| outputs.iter().any(|output| *output != outputs[0]);
-        Some((key, outputs.is_some_and(varies)))
+        let is_read = outputs.is_some_and(varies);
+        if is_read {
+            reads.borrow_mut().insert((key.clone(), operation));
+        }
+        Some((key, is_read))
     }
 }

@@ -26,7 +26,7 @@ use chatroom_machine::ListenerId;
 use chatroom_replication_checker::paxos::{LAST, draw_durability};
 use chatroom_replication_checker::slow;
 use chatroom_sim::generate::{
-    Commands, Draft, Families, FaultModel, MS, PlanBuilder, Profile, add_fault,
+    Commands, Draft, Families, FaultModel, MS, PlanBuilder, Profile, Shares, add_fault,
 };
 use chatroom_sim::names::Host;
 use chatroom_sim::plan::Plan;
@@ -171,7 +171,10 @@ impl Clients {
 impl Commands for Clients {
     const NAME: &'static str = "agents";
     const LISTENER: ListenerId = MASTERS;
-    const SMALL_WORK: u8 = 1;
+    const SHARES: Shares = Shares {
+        small_work: 1,
+        ..Shares::BROAD
+    };
 
     fn faults(&self) -> FaultModel {
         FaultModel {

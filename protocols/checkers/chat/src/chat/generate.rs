@@ -7,7 +7,7 @@ use super::payload::{garbage, text};
 use chatroom_core::{LINKS, MASTERS};
 use chatroom_machine::ListenerId;
 use chatroom_sim::generate::{
-    Commands, Draft, END, Families, FaultModel, MS, PlanBuilder, Profile,
+    Commands, Draft, END, Families, FaultModel, MS, PlanBuilder, Profile, Shares,
 };
 use chatroom_sim::names::{Client, Host};
 use chatroom_sim::plan::Change;
@@ -128,7 +128,7 @@ impl Clients {
 impl Commands for Clients {
     const NAME: &'static str = "chat";
     const LISTENER: ListenerId = MASTERS;
-    const SMALL_WORK: u8 = 0;
+    const SHARES: Shares = Shares::LONG_RUNS;
 
     fn faults(&self) -> FaultModel {
         FaultModel {

@@ -5,7 +5,7 @@
 use super::checker::REPAIR;
 use chatroom_core::MASTERS;
 use chatroom_machine::{Instant, ListenerId};
-use chatroom_sim::generate::{Commands, Draft, END, FaultModel, MS, PlanBuilder, Profile};
+use chatroom_sim::generate::{Commands, Draft, END, FaultModel, MS, PlanBuilder, Profile, Shares};
 use chatroom_sim::names::Host;
 use chatroom_sim::plan::Change;
 use chatroom_sim::random::Choice;
@@ -34,7 +34,7 @@ fn request(choice: Choice) -> String {
 impl Commands for Clients {
     const NAME: &'static str = "chain";
     const LISTENER: ListenerId = MASTERS;
-    const SMALL_WORK: u8 = 0;
+    const SHARES: Shares = Shares::LONG_RUNS;
 
     fn faults(&self) -> FaultModel {
         FaultModel {

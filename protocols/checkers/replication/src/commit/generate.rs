@@ -4,7 +4,9 @@ use super::checker::{ANSWER, RECOVERY};
 use crate::slow;
 use chatroom_core::MASTERS;
 use chatroom_machine::{Duration, Instant, ListenerId};
-use chatroom_sim::generate::{Commands, Draft, FaultModel, MS, PlanBuilder, Profile, WARM_UP};
+use chatroom_sim::generate::{
+    Commands, Draft, FaultModel, MS, PlanBuilder, Profile, Shares, WARM_UP,
+};
 use chatroom_sim::names::Host;
 use chatroom_sim::plan::{Change, CrashMode};
 use chatroom_sim::random::Choice;
@@ -180,7 +182,7 @@ fn add_cascade(builder: &mut PlanBuilder<'_, Clients>, choice: Choice) {
 impl Commands for Clients {
     const NAME: &'static str = "commit";
     const LISTENER: ListenerId = MASTERS;
-    const SMALL_WORK: u8 = 0;
+    const SHARES: Shares = Shares::LONG_RUNS;
 
     fn faults(&self) -> FaultModel {
         FaultModel {

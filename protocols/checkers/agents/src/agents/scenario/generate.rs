@@ -13,7 +13,8 @@ use crate::agents::generate::GREETING;
 use chatroom_core::MASTERS;
 use chatroom_machine::{Instant, ListenerId};
 use chatroom_sim::generate::{
-    Commands, END, Families, FaultModel, MS, PlanBuilder, Profile, WARM_UP, add_fault, generate_for,
+    Commands, END, Families, FaultModel, MS, PlanBuilder, Profile, Shares, WARM_UP, add_fault,
+    generate_for,
 };
 use chatroom_sim::names::{Client, Host};
 use chatroom_sim::plan::{Change, CrashMode, DiskFault, Plan};
@@ -26,7 +27,7 @@ struct OnlyFaults;
 impl Commands for OnlyFaults {
     const NAME: &'static str = SCENARIO;
     const LISTENER: ListenerId = MASTERS;
-    const SMALL_WORK: u8 = 0;
+    const SHARES: Shares = Shares::LONG_RUNS;
 
     fn faults(&self) -> FaultModel {
         FaultModel {
