@@ -41,6 +41,13 @@ impl Choice {
         Self { value, ..self }.on("per run").on(purpose)
     }
 
+    /// Returns the same source, whose [`per_run`](Self::per_run) draws differ from those of the seed.
+    #[must_use]
+    pub const fn detached(self) -> Self {
+        let root = self.value;
+        Self { root, ..self }
+    }
+
     /// Derives an independent source of randomness for the label `purpose`.
     #[must_use]
     pub const fn on(self, purpose: &str) -> Self {

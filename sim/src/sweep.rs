@@ -15,8 +15,8 @@ use watch::Watch;
 /// The number of seeds after which every expected coverage counter of a sweep should be above zero.
 pub const SEEDS_FOR_ALL_CASES: u64 = 2_000;
 
-/// The stack of each thread that a sweep starts, in bytes: as large as that of a program's first thread.
-const STACK: usize = 8 << 20;
+/// The usual stack of a program's first thread, in bytes.
+const MAIN_STACK: usize = 8 << 20;
 
 /// The seeds to run, and the limits.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -129,13 +129,9 @@ impl Sweep {
             }
         };
         std::thread::scope(|scope| {
-            // The caller only waits, because its stack may be smaller. If the system has no more
-            // threads, the others do the work.
+            // If the system has no more threads, the others do the work.
             let threads = if self.jobs > 1 { self.jobs.min(256) } else { 0 };
-            let spawn = |_: &usize| {
-                let builder = std::thread::Builder::new().stack_size(STACK);
-                builder.spawn_scoped(scope, worker).is_ok()
-            };
+            let spawn = |_: &usize| like_this_thread().spawn_scoped(scope, worker).is_ok();
             if (0..threads).take_while(spawn).count() == 0 {
                 worker();
             }
@@ -150,6 +146,16 @@ impl Sweep {
         }
         report.took = begin.elapsed();
         report
+    }
+}
+
+/// Gives a thread as much stack as its parent, which shrinks failures and runs the sweeps of one job.
+/// A test's thread has the default size, which `RUST_MIN_STACK` sets.
+fn like_this_thread() -> std::thread::Builder {
+    let builder = std::thread::Builder::new();
+    match std::thread::current().name() {
+        Some("main") => builder.stack_size(MAIN_STACK),
+        Some(_) | None => builder,
     }
 }
 
@@ -197,6 +203,29 @@ mod tests {
                 result,
                 [Err(Some("on purpose")), Ok(Some(0))][panicking as usize]
             );
+        }
+    }
+
+    #[test]
+    fn any_number_of_jobs_gets_the_stack_of_a_test() {
+        const SIZE: &str = "67108864";
+        if std::env::var("RUST_MIN_STACK").as_deref() != Ok(SIZE) {
+            let mut again = std::process::Command::new(std::env::current_exe().unwrap());
+            again.args(["gets_the_stack_of_a_test", "--test-threads=2"]);
+            let output = again.env("RUST_MIN_STACK", SIZE).output().unwrap();
+            return assert!(output.status.success(), "{output:?}");
+        }
+        let run = |_| {
+            std::hint::black_box(&mut [0_u8; 2 * MAIN_STACK]);
+            Verdict::default()
+        };
+        for jobs in 1..3 {
+            let sweep = Sweep {
+                seeds: 0..2,
+                jobs,
+                time: None,
+            };
+            assert_eq!(sweep.run(run, &mut |_| {}).seeds, 2);
         }
     }
 

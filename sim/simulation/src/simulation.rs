@@ -174,7 +174,8 @@ impl<P: Protocol + 'static> Simulation<P> {
     /// Like [`configure`](Self::configure), but with a [`Choice`] that differs between runs, and is
     /// the same for all servers and restarts of one run. Draw small limits from it, such as a batch
     /// size or a snapshot interval, so that rare paths become common. Give each draw a name, as in
-    /// `choice.on("batch").between(1, 8)`. A report shows the settings of its run.
+    /// `choice.on("batch").between(1, 8)`. A report shows the settings of its run. The workload cannot see
+    /// these draws, so its requests must be valid under all settings.
     pub fn vary(
         mut self,
         vary: impl Fn(&mut Config<P::Options>, Choice) + Send + Sync + 'static,
@@ -530,8 +531,10 @@ impl<P: Protocol + 'static> Simulation<P> {
             times: self.times.clone(),
             ..Config::new(args.host.0.into(), args.hosts.into())
         };
+        // Shrinking changes the seed and keeps the requests, so those must not share a draw with the settings.
+        let choice = Choice::seed(seed).on("settings").detached();
         for configure in &self.settings {
-            configure(&mut config, Choice::seed(seed).on("settings"));
+            configure(&mut config, choice);
         }
         config
     }

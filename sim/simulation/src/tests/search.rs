@@ -260,6 +260,19 @@ fn a_draw_per_run_is_the_same_for_all_its_requests() {
 }
 
 #[test]
+fn the_settings_share_no_draw_with_the_requests_which_shrinking_keeps() {
+    let drawn = Arc::new(AtomicU64::new(0));
+    let setting = Arc::clone(&drawn);
+    let simulation = Simulation::<Tickets>::new(|_, choice| choice.per_run("bits").bits())
+        .vary(move |_, choice| setting.store(choice.per_run("bits").bits(), Relaxed));
+    for seed in 0..5 {
+        let plan = simulation.plan(seed, Profile::Calm);
+        simulation.verdict(&plan).unwrap();
+        assert!(!plan.to_string().contains(&drawn.load(Relaxed).to_string()));
+    }
+}
+
+#[test]
 fn any_number_of_threads_reports_the_same_seed_and_its_trace_shows_why() {
     let simulation = unique_tickets().configure(|config| config.protocol = true);
     let first = |jobs| {
