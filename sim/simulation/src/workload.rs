@@ -122,14 +122,14 @@ pub(crate) fn draft<P: Protocol + 'static>(
 impl Commands for Workload<'_> {
     const NAME: &'static str = "simulation";
     const LISTENER: ListenerId = MASTERS;
-    // The core is not under test. For the same CPU time, a bare majority finds a protocol's own bugs several
-    // times as often as scattered faults, and so do three servers in comparison with more.
+    // The core is not under test. For the same CPU time, storms and bare majorities find a protocol's own
+    // bugs several times as often as scattered faults, and so do three servers in comparison with more.
     const SHARES: Shares = Shares {
-        storm: 20,
-        majority: 45,
-        interruptions: 22,
+        storm: 33,
+        majority: 42,
+        interruptions: 15,
         three_servers: 80,
-        small_work: 7,
+        small_work: 6,
     };
 
     fn faults(&self) -> FaultModel {
