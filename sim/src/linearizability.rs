@@ -72,6 +72,8 @@ use std::hash::Hash;
 
 /// The name of the [counter](crate::sometimes::Sometimes) of undecided histories.
 pub const UNDECIDED: &str = "undecided: the search for a linearization exceeded its budget";
+/// The coverage counter of the operations whose output was checked.
+pub(crate) const COMPLETED: &str = "operation completed";
 
 /// A sequential specification: the state of one object, and what each operation does to it.
 ///

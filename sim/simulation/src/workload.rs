@@ -129,7 +129,7 @@ impl Commands for Workload<'_> {
         majority: 42,
         interruptions: 15,
         three_servers: 80,
-        small_work: 6,
+        small_work: 9,
     };
 
     fn faults(&self) -> FaultModel {

@@ -16,8 +16,9 @@ pub struct Shares {
     /// The percentage of the runs of those three schedules that get three servers. The others draw their
     /// number, which may be three too.
     pub three_servers: u8,
-    /// Some seeds try small runs, until those have had as many events as this many long runs. 0 turns
-    /// them off.
+    /// Some seeds try small runs, until those have had as many events as this many long runs. Only
+    /// the share of a long run that a model does not see refused counts, or half of it without a model.
+    /// 0 turns small runs off.
     ///
     /// A small run has no steady clients, and none of the [`add_requests`](Commands::add_requests).
     /// Instead, client 0 of each host connects when it has a [`small_request`](Commands::small_request)
@@ -32,7 +33,7 @@ impl Shares {
         majority: 30,
         interruptions: 25,
         three_servers: 60,
-        small_work: 2,
+        small_work: 4,
     };
 
     /// Like [`BROAD`](Self::BROAD), without small runs.

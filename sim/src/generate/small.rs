@@ -6,16 +6,16 @@
 use super::draft::{Tactic, Trial};
 use super::race::Race;
 use super::schedule::Schedule;
-use super::trial::{direct, failure};
+use super::trial::{complete, direct, failure};
 use super::{Commands, Families, MS, PlanBuilder, Profile, WARM_UP};
 use crate::engine::{Engine, World};
+use crate::linearizability::COMPLETED;
 use crate::observer::Observer;
 use crate::plan::{Plan, ScheduledChange};
 use crate::random::Choice;
 use crate::subject::{AnySubject, Subject, prepare};
 use crate::sweep::Verdict;
 use chatroom_machine::{Instant, ListenerId};
-use std::cell::LazyCell;
 use std::fmt;
 
 /// How long after the warm-up a small run must be over, in microseconds.
@@ -97,17 +97,19 @@ pub(super) fn search<S: Subject>(
 ) -> (Plan, Option<Verdict>) {
     let mut kept: Option<Attempt> = None;
     let mut work = 0;
-    // A long run of one protocol costs as much as 10 small ones, and that of another as much as 50.
-    // Measuring one gives small runs the same share of every sweep's events. A seed that fails early
-    // does not pay for that.
-    let (seed, profile) = material.long_run;
-    let long_run = LazyCell::new(|| {
-        subject
-            .seed_verdict(seed, profile)
-            .map_or(0, |run| run.events)
-    });
+    let mut budget = 0;
     for number in 0.. {
-        if number >= MIN_RUNS && work >= material.work * *long_run {
+        // A long run of one protocol costs as much as 10 small ones, and that of another as much as 50.
+        // Measuring one gives small runs a fixed share of a sweep's events. A seed that fails early
+        // does not pay for that.
+        if number == MIN_RUNS {
+            match long_run(subject, plan.seed, material.long_run) {
+                Some((plan, long)) if long.violation.is_some() => return (plan, Some(long)),
+                Some((_, long)) => budget = material.work * racing_events(&long),
+                None => {}
+            }
+        }
+        if number >= MIN_RUNS && work >= budget {
             break;
         }
         let choice = trial.choice.on("small runs").at(number);
@@ -129,6 +131,29 @@ pub(super) fn search<S: Subject>(
     }
     let added = kept.map(|attempt| attempt.added).unwrap_or_default();
     (finish(&added), None)
+}
+
+/// Simulates the long run of another seed as a plan of `seed`.
+fn long_run<S: Subject>(
+    subject: &S,
+    seed: u64,
+    (other, profile): (u64, Profile),
+) -> Option<(Plan, Verdict)> {
+    let mut draft = subject.draft(other, profile);
+    draft.plan.seed = seed;
+    let (plan, verdict) = complete(subject, &draft, subject.checks_trial_runs());
+    let verdict = verdict.or_else(|| subject.verdict(&plan).ok())?;
+    Some((plan, verdict))
+}
+
+/// Scales a run's events by the share of its replies that were no refusals, or by a half if no model
+/// tells. Requests to different servers hardly race if only a leader accepts them.
+fn racing_events(run: &Verdict) -> u64 {
+    let answered = run.sometimes.activity.answered.max(1);
+    match run.sometimes.iter().find(|(name, _)| *name == COMPLETED) {
+        Some((_, completed)) => run.events * completed.min(answered) / answered,
+        None => run.events / 2,
+    }
 }
 
 /// Returns `None` if the subject refuses the plan.
@@ -176,5 +201,19 @@ fn run<W: World, J: Observer<W::Machine>>(
         work: outcome.steps,
         is_suspect: outcome.violation.is_some(),
         is_stalled: outcome.observer.0.is_stalled(),
+    }
+}
+
+#[test]
+fn refused_requests_earn_no_small_runs() {
+    let mut run = Verdict {
+        events: 1_000,
+        ..Verdict::default()
+    };
+    run.sometimes.activity.answered = 40;
+    assert_eq!(racing_events(&run), 500);
+    for (more, events) in [(0, 0), (10, 250), (30, 1_000)] {
+        run.sometimes.add(COMPLETED, more);
+        assert_eq!(racing_events(&run), events);
     }
 }

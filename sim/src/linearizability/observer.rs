@@ -2,7 +2,7 @@
 
 use super::accesses::{Access, classifier};
 use super::history::DEFAULT_BUDGET;
-use super::{History, Model, UNDECIDED, Verdict};
+use super::{COMPLETED, History, Model, UNDECIDED, Verdict};
 use crate::lines::{self, ByLine, LineObserver};
 use crate::names::Client;
 use crate::observer::{Context, Event, Observer, Violation};
@@ -14,7 +14,6 @@ use std::fmt;
 use std::sync::Arc;
 
 const PROPERTY: &str = "linearizability";
-const COMPLETED: &str = "operation completed";
 /// How many conflicting replies a violation shows.
 const SHOWN_CONFLICTS: usize = 3;
 /// A check before the end of a run only makes a failure faster to shrink. It has this budget, and

@@ -172,7 +172,7 @@ impl Commands for Clients {
     const NAME: &'static str = "agents";
     const LISTENER: ListenerId = MASTERS;
     const SHARES: Shares = Shares {
-        small_work: 1,
+        small_work: 2,
         ..Shares::BROAD
     };
 
