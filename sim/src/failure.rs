@@ -1,5 +1,13 @@
 //! A human-readable report of a violation: the shrunk plan, a timeline of its run, and the command
 //! that replays it.
+//!
+//! The timeline marks the events that the checker blames with `>`. It shows the faults, the clients'
+//! lines, the servers' events, and the messages and disk writes that led to each mark. Heartbeats and
+//! dials appear only if they are marked.
+//!
+//! A message is `lost` if its link ended or later messages overtook it, `dropped` if its sender had
+//! no link, and `never arrives` if it is still held back at the end. In `recovered volume log up to
+//! record 5`, records 0 to 4 have survived. The volume `witness` is the core's own.
 
 mod causes;
 mod divergence;

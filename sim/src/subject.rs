@@ -1,5 +1,13 @@
 //! The interface to a system under test. It gives sweeps, the shrinker and the command line a plan
 //! for each seed, a world that creates the machines, and a checker.
+//!
+//! To simulate servers of your own, implement three traits. [`World`] creates the servers,
+//! [`Commands`](crate::generate::Commands) generates the requests and says which faults the
+//! protocol tolerates, and [`Subject`] combines them with a checker.
+//!
+//! The checker should pass every event to a [`Recovery`](crate::recovery::Recovery), and ask it when
+//! progress is due. It must not derive deadlines from the plan, since shrinking removes restarts and
+//! repairs. It should record whatever it skips as a [waiver](crate::waiver), so that passes report it.
 
 mod erased;
 mod recording;

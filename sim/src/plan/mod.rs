@@ -1,5 +1,43 @@
 //! A plan: everything that one run of the simulator does, as plain data. Plans can be printed,
 //! saved, parsed, edited by hand and shrunk.
+//!
+//! # Notes
+//!
+//! docs/reference/plans.md describes the text of a plan, and the notes that users write. These are
+//! the other notes that apply to any protocol:
+//!
+//! - `most-down`: How many servers may be down at once. A line that would crash or stop one more,
+//!   or make its disk fail, does nothing.
+//! - `heal-repairs-net`: With 1, the first `heal` also raises `buffer` and `backlog` to their
+//!   defaults, and ends `short-write` and `timer-late`. Until then, those settings count as a fault.
+//! - `loses-disks`: How many disks the trial run could take. A replicated log then begins only with
+//!   all of its members, as in any plan with `lose-disk`.
+//! - `clogs-pass-dials`: With 1, a dial over a clogged direction succeeds. If the dialler's
+//!   direction is clogged, the listener gets the connection after `unclog`.
+//! - `split-batches`: How many of 1000 crashes during a write find that the write had only the
+//!   first few records of each volume, or none; 0 by default.
+//! - `recall`: The first words of the replies that clients remember. With `note recall lease`,
+//!   `{lease 2/0}` in a `say` stands for the second word of client 2/0's last such reply.
+//! - `profile`: The profile from which the plan was generated.
+//! - `options`: The options with which the plan failed. If it passes without them, `sim replay`
+//!   says so.
+//! - `explore`, `path`: The bounds of a search by `sim explore`, and the steps that it found. Such a
+//!   plan has no events.
+//! - `finds`, `reaches`, `counts`, `violates`, `waives`, `driver`: The purpose of a plan in this
+//!   repository. See docs/internals/testing.md.
+//!
+//! Chatroom's own protocols also read these:
+//!
+//! - `text`, `masters`: Every chat server's `--max-message` and `--max-clients`.
+//! - `unidentified`, `accepts`, `high-water`, `lag`, `replies`, `watch`, `log`: Its `--max-KEY`.
+//! - `no-hello`: A bit mask of the chat servers that do not resume sessions. Server `ID` adds 2^ID.
+//! - `pipeline`, `durability`, `times`: The servers' options of the same names.
+//! - `snapshot-bytes`: The minimum size of the commands between two snapshots; 2000 by default.
+//! - `small-disks`: For `kv` and `entities`, the capacity of each disk, from 200000 to 10000000
+//!   bytes. The run is then a scenario that fills the disks, deletes everything and fills them again.
+//!
+//! The notes of agents are documented in protocols/checkers/agents/src/agents/generate.rs, and those
+//! of entities where the crate in cli/test declares them.
 
 mod advice;
 mod disk;

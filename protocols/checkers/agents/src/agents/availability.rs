@@ -2,6 +2,11 @@
 //!
 //! A check is waived if a fault in the plan (the run's schedule) explains the failure. Such a waiver
 //! covers only the groups that one request needs, for one interval.
+//!
+//! A group has 1.6 s to recover from a crash, and 2 s from the end of any other fault. Servers can
+//! route around a cut link. So if other links connect its two servers and there is no other fault, a
+//! cut counts only for its first 0.9 s, and again when it is repaired. Deadlines are longer if links
+//! or disks are slow, and during a reconfiguration if links are narrow.
 
 use super::PROGRESS;
 use super::clients::{Exchange, Request};
