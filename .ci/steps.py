@@ -1,4 +1,24 @@
-"""Every check, and its tier. `.ci/run` runs the gate, and `.ci/release` all the rest."""
+"""Every check, and its tier. `.ci/run` runs the gate, and `.ci/release` all the rest.
+
+The tiers run these checks only in a short form, or not at all. Run them by hand:
+
+    cargo run --release -p chatroom-soak -- --time 10m         # the store, or agents with --agents
+    python3 tests/entities/soak.py --seconds 600 --runtime smol
+    python3 tests/entities/soak_webshop.py --orders 100000
+    python3 tests/load/large_store.py --mib 1024 --clients 1000
+    python3 tests/load/changes.py --full
+    python3 tests/network/hosts.py --help
+    tests/lab/marking.py right --seeds 50
+    tests/lab/detection.py
+    tools/fuzz/smoke.sh 20                                     # add findings to tools/fuzz/corpus, which tests replay
+    cargo llvm-cov -p chatroom-core --text
+    ulimit -v 8000000                                          # stops mutants that allocate without end
+    PROPTEST_CASES=20 cargo mutants -p chatroom-core --profile mutants --timeout 60
+    cargo mutants -p chatroom-consensus --profile mutants --in-place --timeout 5 -C --lib -E check_invariants
+
+tests/support/foreign/irctest_chatroom.py says how to test IRC conformance. `--protocol entities` is simulated with at
+most one replaced disk, and with neither corrupt bytes nor `--driver real`; `--protocol agents` covers those.
+"""
 
 from __future__ import annotations
 
@@ -67,7 +87,8 @@ CONTAINER_TOOLS = f"""
     PATH=$tools/bin:$PATH"""
 # Without the correct cases, so that the last lines of a failed run show the wrong one.
 WRONG_CASES = "grep -v ' correct$'"
-# Parts of the names of the Rust tests that call `within`.
+# Parts of the names of the Rust tests that bound a time with `within`. Only the step `strict` asserts such bounds.
+# A test that must beat a timeout which no option lengthens uses `repeat_if_stalled` instead.
 TIMED = [
     # tests/conformance, tests/network
     "servers_are_detected", "cut_is_detected", "kernel_is_detected", "whole_grid", "reconnect", "served_under",

@@ -31,6 +31,11 @@ from runner.suites import SLOW_TESTS, Tier, build_for, choose, find_suites
 TIME_LIMIT = 1200
 # The same with the slow tests. Two of the simulator's suites then need over ten minutes of CPU time each.
 SLOW_TIME_LIMIT = 3600
+VARIABLES = """CHATROOM_TEST_BINARY names another program for the suites in Python, `conformance` and `soak`.
+CHATROOM_GOLDEN=write updates the golden files, some of which need --all. Tests that mix old and new servers need the
+build of .ci/last-release, and are skipped without it unless REQUIRE_RELEASES=1. Property tests try the same cases each
+time, except with --all. PROPTEST_CASES, CHATROOM_STORAGE_SEEDS, CHATROOM_ATTACKS, PROGRAM_SEEDS=FIRST..END and
+CHATROOM_LONG=1 make the tests of --all try more cases."""
 
 
 def processor_time() -> float:
@@ -40,7 +45,7 @@ def processor_time() -> float:
 
 
 def parse_options() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(description="Builds and runs the tests.")
+    parser = argparse.ArgumentParser(description="Builds and runs the tests.", epilog=VARIABLES)
     tiers = parser.add_mutually_exclusive_group()
     tiers.add_argument("--all", dest="tier", action="store_const", const=Tier.ALL,
                        help="also run the slow tests, and all tests on real servers")

@@ -2,6 +2,10 @@
 
 Every test target of the workspace and every file `test_*.py` is a suite, and `--all` runs them all. A new one also
 runs by default, unless `ON_SERVERS` matches it. A single slow test in Rust is marked `#[ignore = "slow: why"]`.
+
+Each file in Python needs a unique name, since pytest imports them all into one process. Shared code is in the package
+`tests.support`, whose `program()` must be called inside a test, not at import. The tests in tests/lab also run on
+Python 2.7, so they use their own bench.py instead.
 """
 
 from __future__ import annotations
