@@ -1,5 +1,18 @@
 //! Parses and encodes the lines between servers. Knows the grammar, the protocol's name and the
 //! size of the grid, but nothing about connections.
+//!
+//! docs/reference/wire-protocol.md specifies the chat's lines. Other protocols add the following:
+//!
+//! - The capability `messages=VERSION`. A peer is sent only messages of the version that it has
+//!   announced, and is refused below [`OLDEST_VERSION`](crate::Protocol::OLDEST_VERSION).
+//! - The capabilities `age=EPOCH.RECORDS/RECOVERED` and `seen=EPOCH.RECORDS`, and the line `age`,
+//!   for [rollback detection](crate::rollback). `RECOVERED` is the pair that the sender found on
+//!   its disk, or `-`. A sender without files announces `0.0/-` until its first epoch is durable.
+//! - Messages with any bytes, from a session's second line on. One that contains a newline is sent
+//!   as the line `WORD SENDER `, followed by `LENGTH` in decimal, a hyphen, the message's bytes and
+//!   a final newline. `LENGTH` counts the bytes and that final newline.
+//! - With [`MIXES_SIZES`](crate::Protocol::MIXES_SIZES), a server accepts a `hello` with a
+//!   different `N`, if that `N` is greater than the server's own id.
 
 use crate::event::CloseReason;
 use crate::rollback::{DiskVersion, VersionReport};

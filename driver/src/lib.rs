@@ -16,6 +16,13 @@
 //! 5. once there is a [`Driver::outcome`], call [`Driver::finish`], which returns the final
 //!    outcome.
 //!
+//! Call `expire` after every iteration, so that busy sockets cannot delay timers. When the loop
+//! ends, release your references to the sockets, and call `finish` and [`Driver::check_refusal`].
+//!
+//! The driver limits the size of each read and write, so that connections are served fairly. With
+//! an edge-triggered reactor, read again after [`Progress::More`] without waiting for a new edge,
+//! and register the socket again after [`Change::Write`], since it may already be writable.
+//!
 //! Each runtime chooses how to wait; [`Poller`] is available for this. Apart from huge pages, all
 //! differences between platforms are in two files, `linux` and `unix`. The second is for macOS, and
 //! for Linux with the feature `portable`, so that its tests run there too.

@@ -9,6 +9,11 @@
 //! continue. If the sender has already discarded the broadcasts at the receiver's position, it
 //! continues from a later position, and the difference tells the receiver how many were lost.
 //!
+//! A receiver switches to a peer's new incarnation when its `from` arrives, and not on its `hello`,
+//! which may be read late. A sender holds broadcasts back until the peer's second line shows
+//! whether the peer resumes, or at most for [`HELLO_TIMEOUT`](crate::config::HELLO_TIMEOUT) or
+//! `LATE_HELLO_TIMEOUT` if the peer has not resumed before.
+//!
 //! Messages to one peer [count like broadcasts](crate::direct).
 
 use super::{Mesh, Report};

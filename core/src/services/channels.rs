@@ -6,7 +6,11 @@
 //! - `has SERVICE WORD …`: the sender's services, each with the first word of its messages. Sent
 //!   first, and again when a service stops or restarts.
 //! - `open NUMBER SERVICE` and `end NUMBER`: open and close a channel.
-//! - `NUMBER BYTES`: what a service sends.
+//! - `NUMBER BYTES`: up to 16 KiB of what a service sends. A channel carries the same lines as a
+//!   link, except for heartbeats. Bytes for a closed channel are ignored.
+//!
+//! The dialling server opens one channel for each service that both sides list with the same word.
+//! The other server refuses a channel with `end`. The messages' own first word is `services`.
 
 use super::{Cx, Endpoint, Services, expect};
 use crate::event::CloseReason;

@@ -2,6 +2,10 @@
 //!
 //! A subscription holds only a revision. Its next reply is built from the replicated history once
 //! its client has room for it, so a client that does not read makes nothing pile up.
+//!
+//! An empty reply is a keepalive, which a majority confirms. Its interval doubles with each one,
+//! and is reset by a change. While only other keys change, a subscriber also gets an unconfirmed
+//! empty reply after each MiB of those changes, so that it can still resume from its revision.
 
 use crate::replica::watches::{MAX_WAIT_MILLIS, Watch};
 use alloc::format;
