@@ -446,7 +446,8 @@ class Entities(_Client[Calls]):
     def find(self, entity: type[Any] | str, /, **conditions: object) -> Found:
         """Returns the keys whose indexed fields meet all conditions: `find(Order, owner="ann", total__gte=5)`.
 
-        A field's name may be followed by `__in`, `__lt`, `__lte`, `__gt` or `__gte`.
+        A field's name may be followed by `__in`, `__lt`, `__lte`, `__gt` or `__gte`. `None` never matches a range. A
+        field without an index raises `InvalidError`.
         """
         return Found(parse_query(entity, conditions), functools.partial(self._request, Requester.find))
 

@@ -32,7 +32,10 @@ use serde::de::DeserializeOwned;
 /// fails and names the field. To get rid of a field, remove it in [`Entity::upgrade`] or
 /// [`Entity::upgrade_item`].
 ///
-/// A send, timer, callback or task with an unknown field waits for code that knows the field.
+/// A send, timer, callback or task with an unknown field waits for code that knows the field. So
+/// when you remove an argument, keep it as `#[serde(default, skip_serializing)] fax: Value` until
+/// the old work has run. Inside a type with `serde(tag)` or `serde(flatten)`, leave out
+/// `skip_serializing`.
 ///
 /// # Values
 ///

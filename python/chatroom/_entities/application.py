@@ -25,6 +25,8 @@ _PACKAGE = os.path.dirname(os.path.dirname(__file__)) + os.sep
 def load(path: str, exists: Callable[[str], bool] = os.path.exists) -> dict[str, EntityType]:
     """Runs a file as a module, and returns the entity types that it defines or imports by name.
 
+    A file with a relative import is imported under its full name, such as `shop.main`. Any other runs like a script.
+
     A type in a module that it merely imports may belong to another application, which this one sends to.
     `exists` also knows the files that a worker has got from its predecessor.
     """

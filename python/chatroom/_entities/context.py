@@ -234,6 +234,9 @@ class Context:
         tasks do not. To give a handler several schedules, name them; a call that sets two unnamed schedules for one
         handler fails.
 
+        The next run is scheduled when the current one ends, even if it fails, so runs never pile up. Each run begins a
+        new trace.
+
         An interval must be at least one second. A cron expression has the fields minute, hour, day of the month, month
         and day of the week, optionally preceded by a seconds field.
 

@@ -72,7 +72,10 @@ def entity(
     - `version`: code with a lower version never runs on a state that this code has stored.
     - `upgrade(state, version)` receives an older state's JSON object and version number, and returns the object for
       this version.
-    - `index` names the fields by which clients can `find` keys.
+    - `index` names the fields by which clients can `find` keys. Each is a `str`, `int`, `float`, `bool`, `Decimal`,
+      `date`, `datetime`, `UUID`, `Enum` or `Literal`, and may be `Optional`. A stored state that lacks the field is
+      listed under its default, or under `None` if the default is generated. After a deploy of a lower `version`, `find`
+      is unavailable for a field that the newer states lack.
     - `io=False` declares that the handlers and `upgrade` do no I/O. Servers then run a key's calls in batches and
       speculatively, before the log commits them, and may discard any run of a handler.
     - `validate="input"` says what always holds: validators and `__post_init__` check only input, and stored values come
@@ -82,7 +85,8 @@ def entity(
 
     **Fields.** A handler gets exactly the annotated type, so in a `dict` field a `defaultdict` or `Counter` becomes
     a plain `dict`, even as a default. Assigning to an undeclared attribute of the entity, or of a dataclass in it,
-    fails the call, and so does leaving a value that violates a constraint.
+    fails the call, and so does leaving a value that violates a constraint. A `Decimal` must be finite, with an exponent
+    below 1,000, a `deque` must have no `maxlen`, and a time zone from a library such as pytz can't be stored.
 
     **Defaults.** If a call leaves a new entity at its defaults, no state is stored. The exception is a default whose
     value may vary, such as `field(default_factory=secrets.token_hex)`, even in a nested dataclass. In that case, the
@@ -100,10 +104,19 @@ def entity(
     checked against its annotation if it has one. Unknown fields within `data` are ignored. Arguments called `self` or
     `ctx` are dropped, unless a `/` follows those two parameters.
 
+    A pending timer or send stores its arguments with all their fields, except those of a pydantic model that were never
+    set, and `upgrade` does not apply to them. So when you remove a field from an argument's class, give the handler
+    `**rest` until the old work has run. That also frees a key that is already blocked by an unknown field.
+
     **Threads.** Each call starts with empty context variables and the default `decimal` context, regardless of what an
     import, a test or another call has set. Threads serve many keys, so a `threading.local` suits a connection, but not
     per-call data. CPU-bound handlers share the GIL, so they run a few at a time, and other calls queue behind them. A
     long computation delays that queue for 20 ms, or for up to 0.5 s if many handlers run that long.
+
+    **Processes.** A handler's subprocess has no terminal. It survives a deploy, but is killed when the worker crashes
+    or is killed, or when the supervisor stops. A task's subprocess always ends with the task's worker. To keep either
+    alive, pass `start_new_session=True`. A child created with `fork` exits when it leaves the handler. On shutdown or
+    during a deploy, a worker gets 5 s to exit, so `atexit` functions run, which they don't after a fault.
 
     **I/O.** With `io=False`, any I/O is a `no-io` violation under `chatroom test`, and raises `RuntimeError` in a
     `Harness`, even if the handler catches exceptions.

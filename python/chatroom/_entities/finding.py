@@ -134,7 +134,11 @@ class Found:
         self._query, self._fetch = query, fetch
 
     def order_by(self, field: str) -> Found:
-        """Returns the keys sorted by an indexed field. Use `"-field"` for descending order."""
+        """Returns the keys sorted by an indexed field. Use `"-field"` for descending order.
+
+        `None` is lowest. Decimals are ordered by value, dates chronologically, enums by their values, and strings by
+        their UTF-8 bytes. Ties are broken by key in the same direction, and the default order is by key too.
+        """
         return Found(self._query.ordered(field), self._fetch)
 
     def page(self, limit: int = 50, after: str | None = None) -> Page:

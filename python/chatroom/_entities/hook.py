@@ -28,6 +28,11 @@ def authorize(function: F) -> F:
     If the hook can't decide right now, it raises `Retry`, and the request gets status 503. The request also gets 503 if
     a client in the hook raises `UnavailableError`, `UncertainError` or `FullError`. Any other exception or result
     rejects the request with 403. The HTTP client is told the reason only if the exception is `Refused`.
+
+    **Webhooks.** A payment provider has no login, but signs what it sends. Check the signature against `request.body`,
+    which must be a JSON object. The signature does not cover the path, so also check the request's type, key and
+    handler. Give the handler a `**rest` parameter, so that it accepts fields that the provider adds later, and expect
+    a message to be delivered twice.
     """
     try:
         signature_of(function).bind(None)

@@ -2,7 +2,8 @@
 
 Cached bytecode is never used, because Python trusts a cache if the source has the same size and mtime, and reproducible
 archives give all files the same mtime. A worker also sends its supervisor the sources that it has loaded, so that a
-replacement can start even if the files on disk are broken.
+replacement can start even if the files on disk are broken. The supervisor keeps up to 10 MiB of the modules that
+the application imported at startup, excluding installed packages, until the next reload.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""A span for each run of a handler or a background task, if the application has set up OpenTelemetry."""
+"""A span for each run of a handler or a background task, if the application has set up OpenTelemetry.
+
+The span has a name such as `Report.refresh` or `task render`, and is the current span while the application's code
+runs. `Refused` and `Retry` are recorded as span events, and any other exception as the span's error.
+"""
 
 from __future__ import annotations
 

@@ -59,7 +59,8 @@ fn existing_folder(text: &str) -> Result<PathBuf, String> {
 
 /// The best that this system can do.
 enum Level {
-    /// Each worker has a copy-on-write view of all files, and a network of its own.
+    /// Each worker has a copy-on-write view of all files, and a network of its own. This needs
+    /// user namespaces, or root with `CAP_SYS_ADMIN`.
     Copy,
     /// Workers can write only in the scratch folder, and can't connect.
     ReadOnly { why: String },

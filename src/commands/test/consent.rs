@@ -1,6 +1,8 @@
 //! The user's permission to run tests on a system that can't confine them.
 //!
-//! It is a file, which reaches pytest, `cargo test` and an editor's test runner alike.
+//! It is a file, which reaches pytest, `cargo test` and an editor's test runner alike: either
+//! `.chatroom-allow-unconfined` in a project, or `chatroom/allow-unconfined` under `~/.config` for
+//! one user or under `/etc/xdg` for all. It never turns off a sandbox that is available.
 
 use super::confinement::MANUAL;
 use chatroom_host::failure::Failure;
