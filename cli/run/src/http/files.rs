@@ -3,6 +3,9 @@
 //! The hook is not asked about files, so their directory must hold only what is meant for browsers.
 //! One that contains the application or the working directory, as with `--static .`, also holds
 //! credentials and what handlers write, and is refused.
+//!
+//! The directory may be a symbolic link, which is resolved for each request. A file takes precedence
+//! over `/chatroom.js`, `/openapi.json` and the path of a result.
 
 use crate::http::response::{self, Body, Failure, Response};
 use bytes::Bytes;

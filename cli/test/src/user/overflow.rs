@@ -4,6 +4,10 @@
 //! that bounds its collections. So the seeds only note which collections grow. Each of those is
 //! [probed](probe), and one that has no bound gets a warning, since its entities may be few. Only
 //! if a deploy introduces it does it get a run with a small limit.
+//!
+//! A collection passes if the code bounds it, if clients' own calls fill it, or if it is an
+//! append-only history under a key that clients choose. One that drops finished items still gets
+//! the warning if open ones can wait for over ten minutes.
 
 mod collection;
 mod edit;

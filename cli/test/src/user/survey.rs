@@ -5,6 +5,10 @@
 //! few *suspects*. A dry run is only a guess at what will happen, so a simulation confirms them,
 //! or else they get a warning.
 //! What the old code can't do either can't be held against the deploy, and gets a warning.
+//!
+//! The runs leave out a key that was already stuck or parked, and an entity on which the old code
+//! fails too. The timers, tasks and callbacks that pending work creates are tried only in the runs.
+//! A failure that only the survey finds needs `--from` to replay.
 
 mod dry_run;
 mod findings;
