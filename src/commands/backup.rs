@@ -97,6 +97,10 @@ REQUIREMENTS
     changing anything. If you repeat a restore of agents that has already completed, the command
     reports this and exits with status 1.
 
+AFTERWARDS
+    A call that had finished before the backup still returns its result if it is retried with the
+    same idempotency key. A task that was running loses one attempt, and starts the next after 15 s.
+
 ONE AGENT
     When you restore a single agent with --agent, messages are handled as follows:
 

@@ -52,6 +52,9 @@ SERVERS
     remove a server that hosts a non-durable replica, or whose removal would leave an agent with
     fewer servers than voters.
 
+    A change needs a majority of the old voters and of the new voters in each group. Until a new
+    voter that is down has caught up, its group tolerates one failure fewer.
+
 EXIT STATUS
     0  the steps were printed, or the grid's agents now match the file
     1  no server answers, or another change was applied concurrently
@@ -97,7 +100,8 @@ pub(crate) struct Target {
     #[arg(long = "server", value_name = "ADDRESS", value_delimiter = ',', value_parser = address)]
     servers: Vec<SocketAddr>,
     /// Restart this agent with an empty state after disk failures have destroyed its state. Shards
-    /// that survived keep their state.
+    /// that survived keep their state. If the agent was being resharded, remove it with --delete
+    /// and add it again instead.
     #[arg(long, value_name = "AGENT", value_delimiter = ',')]
     reset: Vec<String>,
     /// Add this entity type, if the file sets `auto-create-types`. `chatroom run` does this for the

@@ -1,6 +1,13 @@
 # kubectl apply -k docs/deploy/kubernetes-agents: like docs/deploy/kubernetes-kv, but the servers run the
 # agents in grid.toml, with replicas spread over the zones, if there are any. docs/operating/changing.md says how to
 # change the agents, and docs/operating/servers.md how to add and remove servers.
+#
+# To add a server, put it into grid.toml and its certificate into the Secret chatroom-certificates, raise `replicas`,
+# and apply. The running servers reload the file within two minutes. Once the new pod is ready, run
+# `chatroom grid apply`. To remove a server, run `chatroom grid apply` first, then lower `replicas`, and delete the
+# pod's volume claim. Other options in grid.toml need `kubectl rollout restart statefulset chatroom`.
+#
+# A pod has a zone only if the cluster copies the node's label to it (PodTopologyLabelsAdmission).
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources: [../kubernetes-kv]

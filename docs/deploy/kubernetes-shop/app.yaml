@@ -45,6 +45,8 @@ spec:
             # Requests keep coming until every node has learned that the pod has left the Service.
             preStop:
               exec: {command: [sleep, "5"]}
+          # If a worker reaches the limit, the kubelet may also kill the supervisor, which then can't tell
+          # which call was responsible. To avoid that, have the application set a lower RLIMIT_DATA.
           resources:
             requests: {cpu: 100m, memory: 256Mi}
             limits: {memory: 2Gi}

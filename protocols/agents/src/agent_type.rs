@@ -119,6 +119,9 @@ impl AgentType {
     ///
     /// The program must register both types, and both must return the same [key](Agent::key) for a
     /// message. To allow a rollback, also register `Old` as an upgrade of `A`.
+    ///
+    /// Once the change is applied, your next program can drop `Old`. But a server that was down
+    /// during the change must first be started once with a program that has both types.
     #[must_use]
     pub const fn upgrading<Old: Agent, A: Agent + From<Old>>(name: &'static str) -> Self {
         Self {

@@ -14,7 +14,8 @@ use std::time::Duration;
 ///
 /// This removes a key's state, items, index entries, events, pending work, dead letters and the
 /// results kept for retries. No handler runs, and waiting callers get an error. Erasing can't be
-/// undone.
+/// undone. It needs a quorum in every entity shard, and also clears the history of recent handler
+/// runs for all keys.
 ///
 /// Keys that are not found are reported, but are not an error, so the command is safe to repeat.
 /// The command returns once the data is gone from the files of every running server, and lists the

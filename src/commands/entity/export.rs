@@ -64,7 +64,13 @@ OUTPUT
     `schedule` is a cron expression, or an interval in milliseconds.
 
     `marks`, `arguments_marks` and `result_marks` tell Python workers how to read a value, such as
-    which fields of a model were never set. Keep them with their line.
+    which fields of a model were never set. Keep them with their line. For example,
+    {\"exact\":true,\"/cards\":{\"/0-9\":{\"/note\":{\"unset\":\"147e9acc\"}}}} says that the value is read
+    without validators, and that `note` was never set in the first ten cards. The string is a
+    checksum of the field's value, so a field that you edit counts as set.
+
+    An entity's events and calls are in order, but its lines need not be adjacent. Results that are
+    kept for retries are not exported.
 
 EXIT STATUS
     0  the export is complete, even if it is empty

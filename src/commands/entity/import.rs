@@ -59,6 +59,13 @@ INPUT
     Events, timers, pending work and dead letters can't be imported. If the input has any that the
     grid lacks, nothing is imported unless you pass --drop-pending.
 
+    An export of 0.1.6 has spaces before some colons instead of `marks`. Import it unchanged, since
+    JSON tools drop those spaces.
+
+SPACE
+    $TMPDIR needs twice the input's size, and up to 64 MiB more. A shard keeps an entity's old data
+    until the imported data is complete, so it needs room for both.
+
 EXIT STATUS
     0  every entity in the input now has the given state and items
     1  the command failed, and nothing was imported
