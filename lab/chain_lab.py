@@ -3,6 +3,9 @@
 
 A script names no servers: the master knows the chain, and sends each command to its head, its tail, or the
 replica at a position. Our servers say when their chain is repaired; those of others get the course's pause.
+
+The lab requires only that crashes are tolerated. In cases with other faults, a replica that was paused must rejoin as
+the head, and during a partition, commands go to the side that has the running, unpaused replica with the highest id.
 """
 from __future__ import print_function
 

@@ -3,6 +3,9 @@
 
 Each takes the master and a command, and returns once every server that can notice the fault has
 noticed it. Python 2.7 and 3, as master.py.
+
+In the chat and GoOvid labs, the master polls `alive` to find that out. A server that misses the deadline fails a
+written case only with the grader's `--strict`; otherwise only the replies that the script prints count.
 """
 from __future__ import print_function
 

@@ -6,6 +6,8 @@ This needs no privileges, and unlike tracing, it does not disturb the server bef
 
 All servers share a folder, and inotify does not say who wrote. But the assignments require the server's id in the
 names of its files, so only those are watched. A misleading name only moves the kill to another moment.
+A file's creation is noticed only in a folder with that id, or while no other server runs. A single `write` is never
+split, and writes through `mmap` are not noticed.
 """
 import collections
 import ctypes

@@ -26,7 +26,9 @@ ids. The exit status is 0 only if every case is correct.
 
 A case that fails while its servers wait too long for a CPU runs again. If other
 programs keep the machine that busy, the case is `not judged` and gets no mark.
-A reply that no delay can explain is always wrong.
+A reply that no delay can explain is always wrong. Without --jobs, up to 24 cases
+run on each core, if each has 384 MiB of free memory. Each case needs nine file
+descriptors (ulimit -n), even with --jobs.
 
 Line endings and byte order marks make no difference. A case that passes only
 some runs of --repeat is flaky, and gets no points. In --points, the first
@@ -44,7 +46,10 @@ fails.
 --seeds runs generated scripts instead, which are judged by the lab's properties.
 A failing one is shrunk, and kept as seed-K.input. Such a script begins with
 `# check: LAB`, and is a case that needs no NAME.output. For a submission, the
-grader also reports each guarantee as held, violated or not judged.
+grader also reports each guarantee as held, violated or not judged. The generated
+scripts are kept in test_output/generated/LAB/. With --weights, a guarantee that
+the file omits is worth nothing, and a submission that passes every case gets all
+points.
 
 --submission grades other servers, in any language. Each case then runs in
 separate Linux namespaces, as docs/labs/marking.md in Chatroom's source describes.

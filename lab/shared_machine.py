@@ -2,6 +2,9 @@
 
 Two short runs, the probes, show whether its servers follow the address book, and whether they keep their state in
 their own folder. The first allows all faults, and both together allow parallel runs.
+
+A parallel run has its own copy of the submission and its own ports. It skips `./stopall`, which might kill the servers
+of other runs. Proxies need the kernel's `sock_diag` interface; without it, all ports count as fixed.
 """
 import collections
 import contextlib

@@ -6,6 +6,9 @@ the replies, which the master gives it as they come.
 
 The properties and their names are the simulator's. Its checkers read our servers' inner events, so they
 cannot watch a server that only replies. These check the part of each property that replies show.
+
+A checker must be able to trace each log entry to its source. So a Paxos message has no comma, and the text of a
+broadcast, up to its first comma, may be repeated only on the very next line.
 """
 import re
 

@@ -1,5 +1,6 @@
 //! Crash points for the commit lab. A client arms one with a command such as `crashAfterVote`, and
-//! it applies to a single transaction.
+//! it applies to a single transaction. Paxos Commit has no pre-commit, so there `crashAfterAck`
+//! crashes a server after it has replied as an acceptor.
 
 use crate::command::CrashPoint;
 use crate::servers::Servers;

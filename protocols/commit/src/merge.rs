@@ -15,6 +15,10 @@
 //! 5. All servers record that the group is merged up to its highest rank. From then on, a server of
 //!    that group is admitted like any other that is behind.
 //!
+//! Until they are admitted, the other group's servers answer `get` from their old playlist, and
+//! their `add` and `delete` wait. If the songs exceed the playlist's limit, the coordinator logs a
+//! warning, and the rest of the merge waits until its clients have deleted enough.
+//!
 //! A bookmark is an entry of the playlist that no client can name, since it begins with a tab. It is
 //! therefore as durable as the round's songs, and every copy of the playlist has it. Its URL is
 //! the last song that was merged, or [`ALL_SONGS`].

@@ -1,4 +1,9 @@
 //! The state machine of the Paxos lab: a chat room of one-word messages, in log order.
+//!
+//! Every server sends `ack ID SLOT` for every message to all its clients, so the lab's master gets
+//! it even if the proposer has died. A message whose `ID` is already in the room is acknowledged
+//! only to its sender, with its original `SLOT`. `SLOT` is the number of commands before the
+//! message in the replicated log, and not a Paxos slot, which may hold several commands or none.
 
 use alloc::collections::BTreeMap;
 use alloc::format;

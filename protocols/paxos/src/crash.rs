@@ -1,5 +1,14 @@
 //! Crash points for the Paxos lab. Commands such as `crashAfterP1b` arm a crash at a protocol step;
 //! when the server reaches that step, it drops its remaining outputs and exits.
+//!
+//! The course's scripts assume that each server runs both phases for its own messages. With a
+//! stable leader a server might never reach its step, so the crash points are adapted:
+//!
+//! - A server that is to crash at a leader's step starts an election when its own client sends the
+//!   next message. A server that already leads does so only for `crashP1a`. Of two servers that are
+//!   both told `crashDecision`, one sometimes survives.
+//! - After `crashAfterP1b`, a server also exits when it is asked to accept a message.
+//! - After `crashAfterP2b`, a leader exits once it has announced the decision.
 
 use crate::command::{CrashPoint, Step};
 use crate::message::{Message, PaxosMessage};

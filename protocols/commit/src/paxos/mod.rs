@@ -24,6 +24,10 @@
 //! A participant stores no votes: they are in the acceptors' records. If it restarts, it gets the
 //! playlist from the others.
 //!
+//! Until all N servers have applied it, a transaction takes (N − 1)(2F + 4) + 2F messages and 5
+//! message delays. Two-phase commit takes 4(N − 1) and 4, and three-phase commit 6(N − 1) and 6.
+//! The literature counts only up to the decision. Each has one sync on its critical path.
+//!
 //! # When a vote or an acceptor is missing
 //! The leader, or the next one, starts a higher ballot (phase 1): it asks F + 1 acceptors for a
 //! promise and for what they have accepted. For each undecided slot it proposes the value that was
