@@ -56,8 +56,8 @@ use core::hash::Hash;
 /// [`flush`](Self::flush) is called only if [`FLUSHES`](Self::FLUSHES) is set, and
 /// [`stored`](Self::stored) only if there are [`VOLUMES`](Self::VOLUMES).
 /// [`Node::advice`](crate::Node::advice) detects a constant that was forgotten. Set
-/// [`BYTES`](Self::BYTES) if messages between servers are binary, and clear
-/// [`GROWS`](Self::GROWS) if quorums depend on the number of servers.
+/// [`BYTES`](Self::BYTES) if messages between servers are binary, and
+/// [`GROWS`](Self::GROWS) if the stored state stays valid with another number of servers.
 ///
 /// Each of the rarer features is enabled by a constant that holds its handlers: see [`Resumes`],
 /// [`FailStop`], [`Greets`], [`Frames`] and [`FastPaths`].
@@ -170,8 +170,9 @@ pub trait Protocol: Sized {
     const VOLUMES: &'static [Volume] = &[];
 
     /// Whether a server may start with files written in a grid of another size. If false, a server
-    /// with a non-zero [`Config::incarnation`] refuses to start when the grid's size has changed.
-    const GROWS: bool = true;
+    /// with a non-zero [`Config::incarnation`] refuses to start when the grid's size has changed,
+    /// because majorities of the two grids need not overlap.
+    const GROWS: bool = Self::RESIZES;
 
     /// Handles a record that was recovered from `volume`: see [`Machine::handle_recovered`]. Called
     /// before `start`; nothing can be sent yet.

@@ -102,8 +102,6 @@ impl Protocol for Raft {
     const WORD: &'static str = "raft";
     const VOLUMES: &'static [Volume] = &[log::VOLUME];
     const FLUSHES: bool = true;
-    // Majorities of grids of different sizes need not overlap.
-    const GROWS: bool = false;
     type Event = RaftEvent;
     type Options = Options;
     type Command<'a> = Request;

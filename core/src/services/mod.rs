@@ -437,6 +437,8 @@ impl Protocol for Services {
         name: "services",
         kind: VolumeKind::Log,
     }];
+    /// Each service decides that for itself.
+    const GROWS: bool = true;
     type Event = ServiceEvent;
     type Options = ServiceList;
     type Command<'a> = Infallible;

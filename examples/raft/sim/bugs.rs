@@ -103,7 +103,6 @@ impl Protocol for Breakable {
     const WORD: &'static str = Raft::WORD;
     const VOLUMES: &'static [Volume] = Raft::VOLUMES;
     const FLUSHES: bool = Raft::FLUSHES;
-    const GROWS: bool = Raft::GROWS;
     type Event = RaftEvent;
     type Options = (Options, Option<Bug>);
     type Command<'a> = Request;

@@ -149,8 +149,6 @@ impl Protocol for Store {
     const VOLUMES: &'static [Volume] = &[log::VOLUME];
     const BYTES: bool = true;
     const FLUSHES: bool = true;
-    // Majorities of grids of different sizes need not overlap.
-    const GROWS: bool = false;
     type Event = StoreEvent;
     type Options = ();
     type Command<'a> = Request;

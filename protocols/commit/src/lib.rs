@@ -461,9 +461,6 @@ impl<R: Rules> Protocol for Commit<R> {
         name: "dt-log",
         kind: VolumeKind::Log,
     }];
-
-    /// The number of servers is fixed, because a term's coordinator is the term modulo that number.
-    const GROWS: bool = false;
     const GREETS: Option<Greets<Self>> = Some(Greets {
         connected: Self::connected,
     });

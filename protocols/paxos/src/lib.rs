@@ -320,6 +320,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
 
 impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
     const WORD: &'static str = S::WORD;
+    /// Quorums consist of the members in the log, whatever the grid's size.
+    const GROWS: bool = true;
     const VOLUMES: &'static [Volume] = &[
         Volume {
             name: "paxos-snapshot",

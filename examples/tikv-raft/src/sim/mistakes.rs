@@ -35,7 +35,6 @@ impl Protocol for Breakable {
     const VOLUMES: &'static [Volume] = Store::VOLUMES;
     const BYTES: bool = Store::BYTES;
     const FLUSHES: bool = Store::FLUSHES;
-    const GROWS: bool = Store::GROWS;
     type Event = StoreEvent;
     type Options = Option<Mistake>;
     type Command<'a> = Request;

@@ -349,9 +349,6 @@ impl<R: Rules> Protocol for PaxosCommit<R> {
         name: "outcomes",
         kind: VolumeKind::Log,
     }];
-
-    /// The number of servers is fixed, because a ballot's owner is the ballot modulo that number.
-    const GROWS: bool = false;
     const GREETS: Option<Greets<Self>> = Some(Greets {
         connected: Self::connected,
     });
