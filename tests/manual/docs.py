@@ -52,7 +52,6 @@ START = """: >{folder}/ready; {command} >>{folder}/ready 2>{folder}/log &
 for _ in $(seq 1200); do grep -q ^ready: {folder}/ready || ! kill -0 $! 2>/dev/null && break; sleep 0.1; done
 grep ^ready: {folder}/ready || cat {folder}/log"""
 # The tests have built the examples, and in another profile cargo would compile the whole program again.
-BUILD_EXAMPLE = re.compile(r"cargo build -q --example (\w+)")
 RUN_EXAMPLE = re.compile(r"^cargo run -q --example ")
 RUN_PACKAGE = re.compile(r"^cargo run -p ")
 MARK = "-- the output of a command ends --"
@@ -112,7 +111,6 @@ def run_session(page):
             if line.startswith("$ "):
                 application = APPLICATION.fullmatch(line[2:])
                 command = START.format(command=application[1], folder=folder) if application else line[2:]
-                command = BUILD_EXAMPLE.sub(r"ls target/debug/examples/\1 >/dev/null", command)
                 command = RUN_EXAMPLE.sub("../chatroom/target/debug/examples/", command)
                 command = RUN_PACKAGE.sub("../chatroom/target/debug/", command)
                 script += [command, "echo '%s'" % MARK]

@@ -1,4 +1,4 @@
-//! The messages between servers and workers, as docs/reference/entity-protocol.md defines them.
+//! The messages between servers and workers, as protocols/entities/PROTOCOL.md defines them.
 //! This parser shares no code with the servers', so that it can't share their mistakes.
 
 use crate::MS;

@@ -1,6 +1,6 @@
 //! The half of entities that is not replicated: it serves their clients, and hands their calls to
 //! *supervisors*, the clients that run handlers in worker processes. The replicated half is
-//! [`entities`](crate::entities), and docs/reference/entity-protocol.md specifies the messages.
+//! [`entities`](crate::entities), and protocols/entities/PROTOCOL.md specifies the messages.
 //!
 //! A *sweep* is the check for timeouts, which runs once a second.
 //!

@@ -1,5 +1,5 @@
 //! The protocol of entities as types: each message with its one parser and its one encoder, and
-//! each limit once. docs/reference/entity-protocol.md specifies it.
+//! each limit once. protocols/entities/PROTOCOL.md specifies it.
 //!
 //! Its enums are exhaustive on purpose, so that the compiler names every place that lacks a new
 //! variant. Applications use `chatroom-entity`.

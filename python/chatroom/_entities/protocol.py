@@ -1,6 +1,6 @@
 """The entity protocol: its limits, its codes, and the messages of clients and workers.
 
-docs/reference/entity-protocol.md describes it. cli/entity/tests/cases.txt keeps this copy consistent with Rust's.
+protocols/entities/PROTOCOL.md describes it. cli/entity/tests/cases.txt keeps this copy consistent with Rust's.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 //! Reads what the directive `past` says of an entity.
 //!
 //! Each line has `past TYPE KEY`, and then one of these. Durations are the milliseconds that are
-//! left, and an effect has its fields in docs/reference/entity-protocol.md#effects.
+//! left, and an effect has its fields in protocols/entities/PROTOCOL.md#effects.
 //!
 //! - `state TIME STATE`: this state, which may be empty, at this log time
 //! - `items MAP KEY VALUE…`, `events EVENT…`: further items of a map, or further events

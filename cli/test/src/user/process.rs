@@ -3,7 +3,7 @@
 //! # Messages
 //! With `CHATROOM_WORKER=test`, the worker answers the messages one after the other, and must be
 //! deterministic. A `read` or an `emit` may precede its answer to a task. It takes these messages
-//! besides the `task` of docs/reference/entity-protocol.md:
+//! besides the `task` of protocols/entities/PROTOCOL.md:
 //!
 //! - `reset SEED`, answered with `ready`: A run begins: reset the mocks, and seed their randomness.
 //! - `workload SEED COUNT`, answered with `calls JSON`: Generate about `COUNT` calls, as an array

@@ -1,4 +1,4 @@
-//! The message `manifest`, which docs/reference/entity-protocol.md specifies.
+//! The message `manifest`, which protocols/entities/PROTOCOL.md specifies.
 
 use crate::Kind;
 use chatroom_entity_protocol::descriptions::{self, Description};

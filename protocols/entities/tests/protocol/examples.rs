@@ -32,7 +32,7 @@ fn request(text: &str) -> Result<String, Failure> {
 
 #[test]
 fn the_specification_has_a_row_for_each_effect_and_operation() {
-    let page = include_str!("../../../../docs/reference/entity-protocol.md");
+    let page = include_str!("../../PROTOCOL.md");
     let rows = page.lines().filter_map(|line| line.strip_prefix("| `"));
     let words: Vec<_> = rows
         .filter_map(|row| row.split([' ', '`']).next())
