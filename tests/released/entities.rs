@@ -1,4 +1,4 @@
-//! The steps of samples that send requests of docs/reference/entity-protocol.md, or run
+//! The steps of samples that send requests of protocols/entities/PROTOCOL.md, or run
 //! `chatroom entity`.
 //!
 //! | step | what must hold |
