@@ -2,7 +2,10 @@
 """Draws the plots of docs/reference/performance.md. Needs matplotlib.
 
 Given the results of report.sh, it plots the CPU time of one delivery. Given those of `entities.py --json`, it plots
-the throughput in each workload.
+the throughput in each workload. The run of report.sh must have measured 16 servers with messages of 64 B.
+
+    plot.py target/report/figures.json docs/images/delivery-cost.svg
+    plot.py tools/bench/entities.json docs/images/entity-throughput.svg --without Rust --without "no I/O"
 """
 import argparse
 import json
