@@ -175,6 +175,9 @@ def arguments(argv):
     marking.add_argument("--share-env", action="append", default=[], metavar="NAME",
                          help="a variable that submissions get although it looks like a credential; may be given"
                               " several times")
+    marking.add_argument("--allow-unsandboxed", action="store_true",
+                         help="mark submissions even if this machine allows no namespaces, so that they can change"
+                              " your files; meant for a disposable container")
     marking.add_argument("--browser", action="store_true",
                          help="show one submission's run of FILE on the page of `chatroom up`, instead of marking it")
     options = parser.parse_args(argv)

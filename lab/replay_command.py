@@ -17,7 +17,8 @@ if MYPY:
     from argparse import Namespace
 
 # The options that change how a script runs. A checked script names its lab itself.
-CARRIED = ("vote", "runtime", "strict", "time", "connect_after", "memory", "processes", "master_debug")
+CARRIED = ("vote", "runtime", "strict", "time", "connect_after", "memory", "processes", "master_debug",
+           "allow_unsandboxed")
 
 
 def command(script, submission, options):   # type: (str, str | None, Namespace) -> str

@@ -56,7 +56,7 @@ def prepare(path, servers, scratch):    # type: (str, str, str) -> ShownCase
     given = [texts.file_name(word.encode("latin-1")) for word in json.loads(os.environ.pop(OPTIONS, "[]"))]
     options = arguments(given or [script, "--output=test_output"])
     options.dir = scratch
-    submissions.check_namespaces(options)
+    submissions.check_namespaces(options, options.submission or [servers])
     submission = submissions.Submission("servers", servers, os.path.join(scratch, "output", "servers"), options)
     submission.view = visibility.View([scratch] + submissions.hidden_paths([servers], options), options)
     submission.readable.append(script)

@@ -505,7 +505,7 @@ def mark(cases, kept, options):
     if options.reference:
         submissions.insert(0, Submission(REFERENCE, HERE, folders[0], options))
         submissions[0].is_reference = True
-    check_namespaces(options)
+    check_namespaces(options, options.submission)
     points = points_of(options, cases)
     points.update(dict.fromkeys(options.without_points, 0))
     planned = plan(submissions, cases, options)
@@ -559,16 +559,30 @@ def mark(cases, kept, options):
     return 0 if right == len(own) and not (reference_failed or reference_starved) else 1
 
 
-def check_namespaces(options):    # type: (object) -> None
-    """Checks whether this machine supports the sandbox, and reports what is lost if not."""
+def is_self_check(options, given):      # type: (object, list[str]) -> bool
+    """Whether the command has the form that the assignments give to students: one folder, nothing to hide from it,
+    and no file of marks."""
+    return len(given) == 1 and os.path.isdir(given[0]) and not (options.marks or options.report or options.hide)
+
+
+def check_namespaces(options, given):    # type: (object, list[str]) -> None
+    """Checks whether this machine supports the sandbox. Without one, marking needs consent even with Landlock,
+    which limits only reading."""
     probe = subprocess.Popen([sys.executable, os.path.join(HERE, "lab", "sandbox.py"), "--", "true"],
                              stderr=subprocess.PIPE)
     error = probe.communicate()[1].decode("utf-8", "replace").strip()
     options.namespaces = probe.returncode == 0
-    if not options.namespaces:
-        readable = u"those in /tmp" if landlock.is_available() else u"all of them"
-        print_text(u"grading.py: %s\n  Submissions can therefore change your files and read %s, and their cases run"
-                   u" one at a time unless they use LAB_ADDRESSES." % (error, readable), 2)
+    if options.namespaces:
+        return
+    readable = u"those in /tmp" if landlock.is_available() else u"all of them"
+    exposed = u"grading.py: %s\n  Submissions can therefore change your files and read %s" % (error, readable)
+    is_own_checkout = all(os.path.realpath(path) == HERE for path in given)
+    if not (options.allow_unsandboxed or is_own_checkout or is_self_check(options, given)):
+        print_text(exposed + u", so none was run.\n  Allow namespaces, as docs/labs/machines.md in Chatroom's source"
+                   u" describes. In a disposable container, or if you trust the code, give the grader"
+                   u" --allow-unsandboxed.", 2)
+        sys.exit(1)
+    print_text(exposed + u", and their cases run one at a time unless they use LAB_ADDRESSES.", 2)
 
 
 def plan(submissions, cases, options):

@@ -48,7 +48,7 @@ def grade(lab, bugs, *options):
         given = [f"--submission={solutions.hand_in(f'{folder}/class/{at}', lab, bug)}" for at, bug in enumerate(bugs)]
         began = time.monotonic()
         done = subprocess.run([sys.executable, f"{ROOT}/grading.py", "--no-build", f"--lab={lab}", *given, *options,
-                               f"--output={folder}/out", f"--report={folder}/report.json"],
+                               f"--output={folder}/out", f"--report={folder}/report.json", "--allow-unsandboxed"],
                               capture_output=True, text=True, check=False)
         assert "Traceback" not in done.stderr and done.returncode in (0, 1), done.stderr
         rows = json.loads(Path(folder, "report.json").read_text())

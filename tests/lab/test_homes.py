@@ -56,7 +56,7 @@ class Homes(Bench):
     def check_marking(self, check="", prefix=(), options=(), temporary="tmp", checks_build=False):
         """Marks two submissions twice each. Their servers start only if they find the right files."""
         command = list(prefix) + [sys.executable, "grading.py", "cases", "--repeat=2", "--connect-after=0.1"]
-        command.append("--share=home/.toolchain")
+        command += ["--share=home/.toolchain", "--allow-unsandboxed"]
         for name in ("ann", "bob"):
             os.makedirs(self.path("class", name))
             self.write("class/%s/build" % name, BUILD % name + "set -x\n" + (check if checks_build else ""))

@@ -1,6 +1,7 @@
 """The grader as an ordinary user without namespaces."""
 import json
 import os
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -64,13 +65,40 @@ class Grader(Bench):
 
     def grade(self, *options):
         """Returns the rows of the report, and all that was printed."""
-        command = [sys.executable, "grading.py", "--submission=ann", "--connect-after=0.001", "--report=report.json"]
+        command = [sys.executable, "grading.py", "--submission=ann", "--connect-after=0.001", "--report=report.json",
+                   "--allow-unsandboxed"]
         grader = subprocess.Popen(unprivileged.COMMAND + command + list(options), cwd=self.folder,
                                   env=self.environment(HOME=self.path("home")),
                                   stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
         said = grader.communicate()[0].decode("utf-8")
         self.assertNotIn("Traceback", said)
         return json.loads(self.read("report.json")), said
+
+    def test_marking_needs_consent_but_checking_one_folder_does_not(self):
+        self.cases("", "")
+        self.write("ann/build", "#!/bin/sh\ntouch '%s'\nexit 1\n" % self.path("built"), 0o755)
+        self.write("class.txt", "ann\n")
+        shutil.make_archive(self.path("ann"), "zip", self.path("ann"))
+
+        def is_built(*options):
+            grader = subprocess.Popen(unprivileged.COMMAND + [sys.executable, "grading.py", "cases"] + list(options),
+                                      cwd=self.folder, env=self.environment(HOME=self.path("home")),
+                                      stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
+            said = grader.communicate()[0]
+            built = os.path.exists(self.path("built"))
+            self.assertEqual((grader.returncode, b"--allow-unsandboxed" in said), (1, not built), said)
+            if built:
+                os.remove(self.path("built"))
+            return built
+
+        for options in (["--submission=class.txt"], ["--submission=ann.zip"], ["--submission=ann", "--marks=m.csv"],
+                        ["--submission=ann", "--report=r.json"], ["--submission=ann", "--hide=cases"],
+                        ["--submission=ann", "--submission=ann.zip"]):
+            self.assertFalse(is_built(*options), options)
+        self.assertTrue(is_built("--submission=class.txt", "--allow-unsandboxed"))
+        self.assertTrue(is_built("--submission=ann"))
+        self.change("lab/landlock.py", ">= 2)", ">= 2) and False")
+        self.assertFalse(is_built("--submission=class.txt"))
 
     def test_runs_overlap_with_cuts_and_without_stopall(self):
         # Server 2 starts only once that of the other run has.

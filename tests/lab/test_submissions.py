@@ -182,7 +182,8 @@ class Marks(Bench):
         mark = "600.%d" % os.getpid()
         self.submit("endless", self.foreign, "sleep %s\nexit 0" % mark)
         os.mkdir(self.path("home"))
-        command = [sys.executable, "grading.py", "cases", "--submission=class/endless", "--marks=marks.csv"]
+        command = [sys.executable, "grading.py", "cases", "--submission=class/endless", "--marks=marks.csv",
+                   "--allow-unsandboxed"]
         for prefix in ([], unprivileged.COMMAND):
             grader = subprocess.Popen(prefix + command, cwd=self.folder, env=self.environment(HOME=self.path("home")),
                                       stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
