@@ -14,6 +14,7 @@ import os
 
 from chatroom_lab import generated, labs, runner, scratch_folders
 from chatroom_lab.address_book import ASSIGNED, FIXED, PROBE, VARIABLE
+from chatroom_lab.checks import LAB_FAULTS
 from chatroom_lab.grader_addresses import Addresses
 from chatroom_lab.grader_jobs import run_all
 from chatroom_lab.grader_output import make_folder, print_text
@@ -127,11 +128,23 @@ def arrange(cases, options):    # type: (list[SubmissionCase], Namespace) -> Non
 
 
 def leave_out_faults(case):     # type: (SubmissionCase) -> None
+    """An easier script still shows a student some bugs, but passing it earns no mark."""
     verbs = labs.verbs(text_of(case))
-    if case.options.seeds and not case.options.faults:
+    if case.options.seeds and not case.options.faults and verbs.intersection(generated.LINK_FAULTS):
         case.substitute(generated.write_without_link_faults(case.name, case.options))
         verbs |= labs.verbs(text_of(case))
     case.untested = [fault for fault in RELAYED_FAULTS if fault in verbs]
+
+
+def why_no_mark(untested, options):     # type: (list[str], Namespace) -> str
+    """Explains why a case that passed without some of its faults has no mark, and how to get one."""
+    remedy = "choose other cases with --case"
+    if options.seeds:
+        relayed = [fault.split()[0] for fault in RELAYED_FAULTS]
+        kinds = [kind for kind in LAB_FAULTS[options.lab] if kind not in relayed]
+        remedy = "pass --faults " + ",".join(kinds)
+    return ("passed, but some faults were not tested: %s. They cannot reach fixed ports here: use %s, allow namespaces,"
+            " or %s" % (", ".join(untested), VARIABLE, remedy))
 
 
 def run_cases(cases, options, done):

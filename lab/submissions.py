@@ -402,9 +402,13 @@ class Result(object):
         open_runs = [run for run in runs if run.unmarked and not (run.is_starved and self.right < self.runs)]
         self.unmarked = open_runs[0].unmarked if open_runs else None
         self.is_starved = bool(open_runs) and open_runs[0].is_starved
+        self.untested = sorted(set(fault for run in runs for fault in run.untested))
+        self.is_unearned = bool(self.untested and taken) and self.right == self.runs and not self.unmarked
+        if self.is_unearned:
+            self.unmarked = shared_machine.why_no_mark(self.untested, self.submission.options)
+        self.is_not_judged = self.is_starved or self.is_unearned
         self.verdict = ("not run" if not taken or self.unmarked else "correct" if self.right == self.runs else
                         "flaky" if self.right else "wrong")
-        self.untested = sorted(set(fault for run in runs for fault in run.untested))
         self.guarantees = guarantees.of_runs(runs)
         self.of = points
         self.points = None if self.unmarked else points if self.verdict == "correct" else 0
@@ -419,6 +423,8 @@ class Result(object):
     def line(self):
         if self.is_starved:
             return "%s %s" % (self.name, self.unmarked)
+        if self.is_unearned:
+            return "%s not judged: %s" % (self.name, self.unmarked)
         more = ": " + self.unmarked if self.unmarked else ""
         if self.verdict == "flaky":
             more = ": correct in %d of %d runs" % (self.right, self.runs)
@@ -541,22 +547,22 @@ def mark(cases, kept, options):
     own = [result for result in results if not result.submission.is_reference]
     right = sum(result.verdict == "correct" for result in own)
     unmarked = sum(result.points is None for result in own)
-    starved = sum(result.is_starved for result in own)
+    unjudged = sum(result.is_not_judged for result in own)
     reference = [result for result in results if result.submission.is_reference]
-    reference_starved = sum(result.is_starved for result in reference)
-    reference_failed = sum(result.verdict != "correct" for result in reference) - reference_starved
+    reference_unjudged = sum(result.is_not_judged for result in reference)
+    reference_failed = sum(result.verdict != "correct" for result in reference) - reference_unjudged
     line = u"%d passed, %d failed" % (right, len(own) - right - unmarked)
-    if unmarked > starved:
-        line += u", %d could not be run" % (unmarked - starved)
-    if starved:
-        line += u", %d not judged" % starved
-    if reference_starved:
-        line += u"; the reference was not judged in %d of %d" % (reference_starved, len(cases))
+    if unmarked > unjudged:
+        line += u", %d could not be run" % (unmarked - unjudged)
+    if unjudged:
+        line += u", %d not judged" % unjudged
+    if reference_unjudged:
+        line += u"; the reference was not judged in %d of %d" % (reference_unjudged, len(cases))
     if reference_failed:
         line += u"; the reference failed %d of %d" % (reference_failed, len(cases))
     say_where(kept)
     print_text(line)
-    return 0 if right == len(own) and not (reference_failed or reference_starved) else 1
+    return 0 if right == len(own) and not (reference_failed or reference_unjudged) else 1
 
 
 def is_self_check(options, given):      # type: (object, list[str]) -> bool

@@ -70,8 +70,7 @@ def for_scripts(lines, runs):   # type: (list[str], list[SubmissionCase]) -> dic
 
 
 def earned(weights, results):   # type: (dict[str, float], list[Result]) -> dict[str, float]
-    """Returns a submission's points for each guarantee. Passing every case earns all of them, even if this
-    machine could not apply some faults."""
+    """Returns a submission's points for each guarantee. Passing every case earns all of them."""
     verdicts = guarantees.of_results(results)
     has_passed = all(result.verdict == "correct" for result in results)
     return {name: weight if has_passed or verdicts.get(name) == guarantees.HELD else 0

@@ -72,7 +72,9 @@ class Grader(Bench):
                                   stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
         said = grader.communicate()[0].decode("utf-8")
         self.assertNotIn("Traceback", said)
-        return json.loads(self.read("report.json")), said
+        rows = json.loads(self.read("report.json"))
+        self.assertEqual(grader.returncode, int(any(row["verdict"] != "correct" for row in rows)), said)
+        return rows, said
 
     def test_marking_needs_consent_but_checking_one_folder_does_not(self):
         self.cases("", "")
@@ -121,7 +123,7 @@ while me == 2 and len(os.listdir(%r)) < 2:
             self.assertIn("ann runs one case at a time: " + evidence, said)
             self.assertEqual((rows[0]["points"], rows[0]["untested"]), (None, ["cut"]))
 
-    def test_every_report_lists_the_untested_faults_also_after_resuming(self):
+    def test_untested_faults_leave_no_mark_until_the_teacher_leaves_them_out(self):
         self.write("ann/server.py", SERVER % "own = 0")
         self.change("lab/generated.py", "generate(options.lab, seed, vote, faults)",
                     "[header('chat')] + ['0 %s 1' % kind for kind in faults if kind in LINK_FAULTS]")
@@ -129,9 +131,20 @@ while me == 2 and len(os.listdir(%r)) < 2:
             rows, said = self.grade("--lab=chat", "--seeds=1", "--resume", "--marks=m.csv", "--report=r.csv",
                                     "--report=r.xml")
             self.assertIn("%d of 1 runs are done" % done, said)
-            self.assertEqual(rows[0]["verdict"], "correct")
+            self.assertEqual((rows[0]["verdict"], rows[0]["points"]), ("not run", None))
+            for text in ("seed-0 not judged: passed, but", "pass --faults crash,pause,stranger", "0 failed, 1 not judged"):
+                self.assertIn(text, said)
             for text in [said] + [self.read(name) for name in ("m.csv", "r.csv", "r.xml", "report.json")]:
                 self.assertIn("not tested: cut, hold", text)
+        rows, said = self.grade("--lab=chat", "--seeds=1", "--resume", "--faults=crash,pause,stranger")
+        self.assertEqual(rows[0]["points"], 1, said)
+
+    def test_a_counted_kill_that_cannot_strike_leaves_no_mark(self):
+        self.write("ann/server.py", SERVER % "own = 0")
+        self.cases("0 start 1 10000\n0 kill after 1\n0 kill\n", "")
+        rows, said = self.grade("cases")
+        self.assertEqual(rows[0]["points"], None, said)
+        self.assertIn("passed, but some faults were not tested: kill after", said)
 
     def test_junit_has_one_output_for_the_timeline_and_the_untested_faults(self):
         self.write("ann/server.py", "")
@@ -146,11 +159,11 @@ while me == 2 and len(os.listdir(%r)) < 2:
         self.change("lab/starvation.py", "LIMIT = 0.4", "LIMIT = -1")
         self.change("lab/generated.py", "generate(options.lab, seed, vote, faults)",
                     "[header('chat')] + ['0 cut 1'] * (seed == 1 and 'cut' in faults)")
-        for change, points in (("ports = []", [1, None]), ("own = 0", [1, 1])):
+        for change, is_saved in (("ports = []", False), ("own = 0", True)):
             self.write("ann/server.py", SERVER % change)
             rows, said = self.grade("--lab=chat", "--seeds=2")
-            self.assertEqual([row["points"] for row in rows], points, said)
-            self.assertEqual(os.path.exists(self.path("test_output/ann/seed-1.result")), all(points))
+            self.assertEqual([row["points"] for row in rows], [1, None], said)
+            self.assertEqual(os.path.exists(self.path("test_output/ann/seed-1.result")), is_saved)
 
     def test_state_outside_the_folder_is_removed_between_runs(self):
         self.write("ann/server.py", SERVER % ("STATE = %r" % self.path("state")))

@@ -319,7 +319,7 @@ class Scripts(Bench):
         status, out, err = self.master(b"0 start 1 10000\n0 kill after 1\n0 kill\n0 start 1 10001\n0 alive\n")
         self.assertEqual((status, out), (0, b"alive 0\n"), err)
         self.assertIn(b"server 0 runs until `0 kill`", err)
-        self.assertIn(b"--faults crash,kill`", self.master(b"# check: paxos\n0 start 2 10000\n0 hold 1\n", ["--ports=fixed"])[2])
+        self.assertIn(b"--faults crash`", self.master(b"# check: paxos\n0 start 2 10000\n0 hold 1\n", ["--ports=fixed"])[2])
 
     def test_without_namespaces_the_chain_is_checked_without_its_holds(self):
         self.change("lab/namespaces.py", "getattr(LIBC, name, None)", "None")

@@ -44,7 +44,7 @@ class Checked(Master):
     """What the four labs share."""
 
     paces_counts = False
-    without_relays = "; the grader's `--faults crash,kill` writes scripts that run here"
+    without_relays = "; the grader's `--faults crash` writes scripts that run here"
 
     def __init__(self, options, signals, checker):  # type: (Namespace, Signals, Checker) -> None
         super(Checked, self).__init__(options, signals)
