@@ -147,7 +147,7 @@ fn long_run<S: Subject>(
 }
 
 /// Scales a run's events by the share of its replies that were no refusals, or by a half if no model
-/// tells. Requests to different servers hardly race if only a leader accepts them.
+/// has seen one. Requests to different servers hardly race if only a leader accepts them.
 fn racing_events(run: &Verdict) -> u64 {
     let answered = run.sometimes.activity.answered.max(1);
     match run.sometimes.iter().find(|(name, _)| *name == COMPLETED) {
@@ -212,7 +212,7 @@ fn refused_requests_earn_no_small_runs() {
     };
     run.sometimes.activity.answered = 40;
     assert_eq!(racing_events(&run), 500);
-    for (more, events) in [(0, 0), (10, 250), (30, 1_000)] {
+    for (more, events) in [(1, 25), (9, 250), (30, 1_000)] {
         run.sometimes.add(COMPLETED, more);
         assert_eq!(racing_events(&run), events);
     }

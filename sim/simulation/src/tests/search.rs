@@ -48,7 +48,9 @@ fn cells() -> Simulation<Tickets> {
         format!("k{} {operation}", choice.on("key").below(20))
     };
     let checker = Linearizability::new(Cell(String::new()), request, |_| Reply::Unknown);
-    Simulation::new(workload).linearizable(checker)
+    Simulation::new(workload)
+        .linearizable(checker)
+        .completes_operations(false)
 }
 
 fn plans(simulation: &Simulation<Tickets>, profile: Profile, seeds: u64) -> Vec<Plan> {
@@ -128,7 +130,9 @@ fn a_model_gets_only_the_operations_of_its_own_key() {
     let request = |line: &str| Request::Operation(line[..1].into(), line.as_bytes()[0]);
     let checker = Linearizability::new(Typed(None), request, |_| Reply::Unknown);
     let workload = |id, _| format!("{}{id}", id % 3);
-    let simulation = Simulation::<Tickets>::new(workload).linearizable(checker);
+    let simulation = Simulation::<Tickets>::new(workload)
+        .linearizable(checker)
+        .completes_operations(false);
     for plan in plans(&simulation, Profile::Crash, 20)
         .into_iter()
         .filter(is_small)
@@ -173,6 +177,19 @@ fn a_seed_returns_the_small_run_that_fails() {
         failures += u32::from(swept.is_some());
     }
     assert!(failures > 0);
+}
+
+#[test]
+fn a_seed_of_small_runs_reports_the_long_run_that_measured_them() {
+    let passing = plans(&tickets(), Profile::Crash, 40);
+    let seed = passing.into_iter().find(is_small).unwrap().seed;
+    // Only a long run has that many requests.
+    let simulation = tickets().always("few", |cluster| assert!(cluster.requests().len() < 90));
+    let plan = simulation.plan(seed, Profile::Crash);
+    assert!(plan.seed == seed && !is_small(&plan), "{plan}");
+    let swept = sweep_seed(&simulation, seed, Profile::Crash).violation;
+    assert_eq!(swept.as_ref().unwrap().property, "few");
+    assert_eq!(simulation.verdict(&plan).unwrap().violation, swept);
 }
 
 #[test]
