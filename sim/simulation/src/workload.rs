@@ -123,7 +123,7 @@ impl Commands for Workload<'_> {
     const NAME: &'static str = "simulation";
     const LISTENER: ListenerId = MASTERS;
     // The core is not under test. For the same CPU time, storms and bare majorities find a protocol's own
-    // bugs several times as often as scattered faults, and so do three servers in comparison with more.
+    // bugs more often than scattered faults do, and a grid of three finds more than a larger one.
     const SHARES: Shares = Shares {
         storm: 33,
         majority: 42,

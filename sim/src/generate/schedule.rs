@@ -3,8 +3,9 @@
 use super::{Commands, Families, Profile};
 use crate::random::Choice;
 
-/// How a sweep divides its work between [the schedules](super). Evaluate any change to these shares with
-/// `tools/bench/detection.py` and `tools/bench/versus_release.py`.
+/// How a sweep is divided between [the schedules](super). Long runs are divided by their number, and small
+/// runs get a budget of events. Evaluate any change to these shares with `tools/bench/detection.py` and
+/// `tools/bench/versus_release.py`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shares {
     /// The percentage of long runs that are storms.
@@ -16,8 +17,8 @@ pub struct Shares {
     /// The percentage of the runs of those three schedules that get three servers. The others draw their
     /// number, which may be three too.
     pub three_servers: u8,
-    /// Some seeds try small runs, until those have had as many events as this many long runs. Only
-    /// the share of a long run that a model does not see refused counts, or half of it without a model.
+    /// Some seeds try small runs, until those have had as many events as this many long runs. That
+    /// budget is scaled by the fraction of replies that complete an operation, or halved without a model.
     /// 0 turns small runs off.
     ///
     /// A small run has no steady clients, and none of the [`add_requests`](Commands::add_requests).

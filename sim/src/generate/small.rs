@@ -100,8 +100,8 @@ pub(super) fn search<S: Subject>(
     let mut budget = 0;
     for number in 0.. {
         // A long run of one protocol costs as much as 10 small ones, and that of another as much as 50.
-        // Measuring one gives small runs a fixed share of a sweep's events. A seed that fails early
-        // does not pay for that.
+        // So the budget is a multiple of a measured long run. A seed that fails early does not pay
+        // for measuring one.
         if number == MIN_RUNS {
             match long_run(subject, plan.seed, material.long_run) {
                 Some((plan, long)) if long.violation.is_some() => return (plan, Some(long)),
@@ -146,8 +146,9 @@ fn long_run<S: Subject>(
     Some((plan, verdict))
 }
 
-/// Scales a run's events by the share of its replies that were no refusals, or by a half if no model
-/// has seen one. Requests to different servers hardly race if only a leader accepts them.
+/// Scales a run's events by the fraction of replies that completed an operation, because requests to
+/// different servers hardly race if only a leader accepts them. If no model has seen an operation
+/// complete, the fraction is taken to be a half.
 fn racing_events(run: &Verdict) -> u64 {
     let answered = run.sometimes.activity.answered.max(1);
     match run.sometimes.iter().find(|(name, _)| *name == COMPLETED) {
@@ -205,7 +206,7 @@ fn run<W: World, J: Observer<W::Machine>>(
 }
 
 #[test]
-fn refused_requests_earn_no_small_runs() {
+fn refusals_reduce_the_budget_for_small_runs() {
     let mut run = Verdict {
         events: 1_000,
         ..Verdict::default()
