@@ -35,6 +35,11 @@ pub(crate) const SECOND_RULES_SINCE: u32 = 5;
 /// The range of first ids: above the ids of a log that has none, and low enough for clients that
 /// parse numbers as doubles.
 pub(crate) const RANGE: Range<u64> = 1 << 48..5 << 48;
+/// The first id grows by one per this many nanoseconds of wall-clock time. A log would have to
+/// average a million ids a second to reach the ids of a later one.
+const NANOS_PER_ID: u64 = 1_024;
+/// The start of 2026 in nanoseconds since 1970. From then, [`RANGE`] lasts until 2062.
+const FIRST_DATE: u64 = 1_767_225_600_000_000_000;
 /// The maximum length of an encoded first id, in bytes.
 pub(crate) const MAX_LEN: usize = 18;
 
@@ -59,6 +64,14 @@ pub(crate) fn take(bytes: &mut &[u8]) -> Option<u64> {
     Some(first_id)
 }
 
+/// Returns the first id of a log that begins `now`, if `incarnation` is the date of the server's
+/// start. Revisions serve as fencing tokens, so a later log needs higher ones.
+fn by_date(incarnation: u64, now: Instant) -> Option<u64> {
+    let started = incarnation.checked_sub(FIRST_DATE)?;
+    let nanos = started.saturating_add(now.as_micros().saturating_mul(1_000));
+    Some(RANGE.start + nanos / NANOS_PER_ID).filter(|first_id| RANGE.contains(first_id))
+}
+
 impl<S: StateMachine, R: Rules> Paxos<S, R> {
     /// Returns the number in the prefix of the values that this leader proposes now, if they need
     /// one.
@@ -68,7 +81,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         }
         // A server without an incarnation number has nothing from which to derive a unique range.
         if self.state.awaits_first_id() && self.incarnation != 0 {
-            return Some(self.choose_first_id(now));
+            return by_date(self.incarnation, now).or_else(|| Some(self.scattered_first_id(now)));
         }
         if !self.state.has_old_rules() {
             return None;
@@ -84,11 +97,12 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         (self.state.machine.rules_version() == 0).then_some(NO_FIRST_ID)
     }
 
-    fn choose_first_id(&self, now: Instant) -> u64 {
+    /// Returns a first id for a server that does not know the date, such as an embedded one that
+    /// counts its starts.
+    fn scattered_first_id(&self, now: Instant) -> u64 {
         let group = self.consensus.group();
         let members = self.state.memberships.latest();
-        // A new log starts on new disks, whose ids are their servers' incarnation numbers. A hash
-        // of them differs even if clocks were set back.
+        // A new log starts on new disks, whose ids are their servers' incarnation numbers.
         let disks = members.ids().map(|id| group.disk_of(id));
         let inputs = disks.chain([self.requests.epoch, now.as_micros()]);
         let hash = inputs.fold(0, |hash, input| checksum::add(hash, &input.to_le_bytes()));

@@ -204,6 +204,20 @@ fn lease_survives_a_restart_but_not_a_new_history() {
     }
 }
 
+#[test]
+fn ids_of_a_later_history_are_higher() {
+    const SECOND: u64 = 1_000_000_000;
+    let mut earlier = 0;
+    // From a second to decades after a date in 2027.
+    for delay in (0..30).map(|bits| SECOND << bits) {
+        let (mut server, client) = single_in(1_800_000_000 * SECOND + delay, Disk::default());
+        let reply = server.ask(client, "lease 1000");
+        let id = reply.strip_prefix("lease ").and_then(|id| id.parse().ok());
+        assert!(id > Some(earlier), "{reply} follows {earlier}");
+        earlier = id.unwrap_or_default();
+    }
+}
+
 /// Returns the disk of a server whose log has one decided command, and no prefix that switches rules.
 fn old_log(command: &str) -> Disk {
     let accepted = format!("a 0 1.0 {} 0 5 1 0 {command}", command.len());
