@@ -148,6 +148,29 @@ class Encrypted(Keeping):
         state = kind.dump(kind.load(stored(new, new(inner=inner(SECRET, 50))), unknown := {}), unknown)
         self.assertEqual(loaded(new, state).inner, inner(SECRET, 50))
 
+    def test_they_survive_a_copy_of_a_model_that_its_serializer_writes(self):
+        def classes(**more):
+            class Whole(BaseModel):
+                text: str
+
+                @pydantic.model_serializer(mode="wrap")
+                def write(self, write):
+                    return {**write(self), "text": seal(self.text)}
+
+                @pydantic.model_validator(mode="before")
+                @classmethod
+                def read(cls, data):
+                    return {**data, "text": unseal(data["text"])}
+
+            return pydantic.create_model("Note", __base__=Whole, **more)
+
+        old, new = classes(), classes(credit=(int, 0))
+        kind = type_of(application(old, {}))
+        instance = kind.load(stored(new, note := new(text=SECRET, credit=50)), unknown := {})
+        instance.kept = instance.kept.model_copy()
+        self.assertEqual(loaded(new, state := kind.dump(instance, unknown)), note)
+        self.assertNotIn(SECRET, state)
+
     def test_further_fields_and_those_that_an_outer_validator_opens_are_encrypted(self):
         class Open(BaseModel, extra="allow"):
             __pydantic_extra__: dict[str, Sealed]

@@ -12,6 +12,7 @@ import html
 import ipaddress
 import itertools
 import json
+import pickle
 import re
 import unittest
 from collections.abc import Sequence
@@ -108,6 +109,33 @@ class Models(Keeping):
         later = type_of(application(Later, {}))
         self.assertEqual(later.load(old.dump(instance, unknown)).kept.colour, "blue")
         self.assertEqual(later.load(stored(Card, spent(5, 1))).kept.tags, [])
+
+    def test_a_copy_keeps_the_fields_that_other_code_has_added_and_a_new_model_does_not(self) -> None:
+        class Line(BaseModel, validate_assignment=True):
+            count: int
+            note: str = ""
+
+        def assigned(line: Line) -> Line:
+            line.count = 2
+            return line.model_copy().model_copy()
+
+        kind = type_of(application(list[Line], {}))
+        for make, added in [
+            (lambda line: line.model_copy(update={"count": 2}), {"colour": "blue"}),
+            (lambda line: line.model_copy(update={"count": 2}, deep=True), {"colour": "blue"}),
+            (lambda line: assigned(copy.copy(line)), {"colour": "blue"}),
+            (lambda line: assigned(copy.deepcopy(line)), {"colour": "blue"}),
+            (lambda line: Line(count=2), {}),
+        ]:
+            # A longer list is written by columns.
+            for length in (1, 5):
+                instance = kind.load(json.dumps({"kept": [{"count": 1, "colour": "blue"}] * length}), unknown := {})
+                line, *_ = instance.kept = list(map(make, instance.kept))
+                written = json.loads(kind.dump(instance, unknown))["kept"]
+                self.assertEqual(written, [{"count": 2, "note": "", **added}] * length)
+                self.assertEqual((line, line.model_dump(exclude_unset=True)), (Line(count=2), {"count": 2}))
+                self.assertEqual(repr(line.model_fields_set), "{'count'}")
+                self.assertNotIn(b"chatroom", pickle.dumps(line.model_fields_set))
 
     def test_what_is_no_field_is_refused_unless_it_is_only_a_cache(self) -> None:
         class Page(BaseModel):

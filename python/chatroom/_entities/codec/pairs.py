@@ -16,7 +16,7 @@ from ..wire import Mismatch
 from . import marks
 from .base import Codec, Extra, Unknown, Wrapper
 from .constraints import Violation, is_unchecked
-from .parts import difference, unknown_fields, with_unknown
+from .parts import difference, track_copies, unknown_fields, with_unknown
 
 # The labels of the tags. `SHOWN` is never stored: it says that output may be in either form.
 PLAIN, SERIALIZED, SHOWN = "plain", "serialized", "shown"
@@ -50,6 +50,7 @@ def _keep_unknown(value: Any, data: Any, shown: Any, unknown: dict[int, tuple[ob
     for key, (part, extra) in unknown_fields(value, data).items():
         if key not in own:
             unknown[key] = part, extra
+            track_copies(part)
 
 
 def _attempt(function: Callable[..., Any], *arguments: Any) -> Any:

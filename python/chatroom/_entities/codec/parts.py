@@ -110,11 +110,44 @@ def unknown_fields(value: Any, data: Any) -> dict[int, tuple[object, Extra]]:
     return unknown
 
 
+class _FieldsSet(set[str]):
+    """The `model_fields_set` of a model with unknown fields. Pydantic copies it, so it leads from a copy to that model.
+
+    Unlike an attribute of the model, it affects neither `==` nor `vars`.
+    """
+
+    def __init__(self, names: Iterable[str], original: object) -> None:
+        super().__init__(names)
+        self.original = original
+
+    def __copy__(self) -> _FieldsSet:
+        return _FieldsSet(self, self.original)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return set, (list(self),)
+
+    def __repr__(self) -> str:
+        return repr(set(self))
+
+
+def track_copies(value: Any) -> None:
+    """Lets `original_id` recognize the copies of a value, if it is a model. Other classes offer no way to do that."""
+    if (names := getattr(value, "__pydantic_fields_set__", None)) is not None:
+        object.__setattr__(value, "__pydantic_fields_set__", _FieldsSet(names, value))
+
+
+def original_id(value: object) -> int:
+    """Returns the key of a value's unknown fields. A copy of a model has those of its original."""
+    names = getattr(value, "__pydantic_fields_set__", None)
+    return id(names.original if type(names) is _FieldsSet and type(names.original) is type(value) else value)
+
+
 def with_unknown(value: Any, data: Any, unknown: dict[int, tuple[object, Extra]]) -> Any:
     """Returns what pydantic has written, with the unknown fields that the parts of a value were read with."""
 
     def add(part: Any, data: Any) -> Any:
-        return {**unknown[id(part)][1], **data} if id(part) in unknown and type(data) is dict else data
+        entry = unknown.get(original_id(part)) if type(data) is dict else None
+        return {**entry[1], **data} if entry else data
 
     return rewrite(value, data, add)
 

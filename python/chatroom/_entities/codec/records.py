@@ -19,6 +19,7 @@ from . import derived, iterables
 from .base import Codec, Extra, Schema, Schemas, Unknown
 from .containers import each, tuple_schema
 from .fields import Fields, default_of
+from .parts import original_id
 from .restoring import RestoredFields
 from .scalars import Choice, are_all
 
@@ -78,7 +79,7 @@ class Row(Record):
     def encode_all(self, values: list[Any], unknown: Unknown) -> list[Any] | None:
         if not (self._has_columns and are_all(self.kind, values)):
             return None
-        if unknown and not unknown.keys().isdisjoint(map(id, values)):
+        if unknown and not unknown.keys().isdisjoint(map(original_id, values)):
             return None
         columns = self._columns(list(map(vars, values)), "encode")
         return None if columns is None else self._rows(columns)

@@ -15,7 +15,7 @@ from .adapters import checking, dump, pydantic, schema_of
 from .base import Codec, Schema, Schemas, Unknown, Wrapper
 from .constraints import Violation
 from .fields import default_of
-from .parts import difference, layout_of, origin_of
+from .parts import difference, layout_of, origin_of, original_id, track_copies
 from .records import Row
 from .restoring import RestoredFields
 from .texts import text_codec
@@ -153,6 +153,8 @@ class StoredModel(Row):
         _set(value, "__dict__", fields)
         _set(value, "__pydantic_fields_set__", given)
         _set(value, "__pydantic_extra__", extra)
+        if unknown and id(value) in unknown:
+            track_copies(value)
 
     def make(self, fields: dict[str, Any]) -> Any:
         value = object.__new__(self.kind)
@@ -244,8 +246,8 @@ class StoredModel(Row):
                     continue
                 raise error.within(f".{name}") from None
             data[keys[name] if name in given else marks.marked(keys[name], marks.UNSET, item)] = item
-        if unknown and id(value) in unknown:
-            data.update(unknown[id(value)][1])
+        if unknown and (entry := unknown.get(original_id(value))):
+            data.update(entry[1])
         if self.extra is not None and value.__pydantic_extra__:
             data.update(self.extra.encode(value.__pydantic_extra__, unknown))
         return self.fields.finish(value, data, unknown)
