@@ -4,10 +4,12 @@ import asyncio
 import contextlib
 import dataclasses
 import itertools
+import json
 import random
 import secrets
 import sys
 import unittest
+import weakref
 from typing import Any, Optional
 from unittest import mock
 
@@ -49,6 +51,28 @@ class Maps(unittest.TestCase):
     def act(self, action, handler="act"):
         Book._action = action
         return getattr(self.harness.get(Book, "a"), handler)()
+
+    def test_an_object_keeps_its_unknown_fields_as_it_moves_between_the_state_and_maps(self):
+        instances = []
+
+        @chatroom.entity
+        class Desk:
+            line: Line = Line([])
+            inbox: chatroom.Map[Line] = chatroom.Map()
+            archive: chatroom.Map[Line] = chatroom.Map()
+
+            def rotate(self, ctx):
+                instances.append(weakref.ref(self))
+                self.line, self.inbox["a"], self.archive["a"] = self.archive["a"], self.line, self.inbox["a"]
+
+        harness = chatroom.Harness(Desk)
+        a, b, c = ({"words": [], "stars": 0, "colour": colour} for colour in "abc")
+        harness.set_state(Desk, "a", {"line": a, "inbox": {"a": b}, "archive": {"a": c}, "title": "unknown too"})
+        for expected in (c, b, a):
+            harness.get(Desk, "a").rotate()
+            state = json.loads(harness._servers.entities["Desk", "a"].state)
+            self.assertEqual(state, {"line": expected, "title": "unknown too"})
+        self.assertEqual([instance() for instance in instances], [None] * 3)
 
     def test_it_behaves_as_a_sorted_dict(self):
         chance, model = random.Random(1), {}

@@ -397,6 +397,13 @@ def connect(items: Map[Any], source: Source) -> None:
     items._source = source
 
 
+def share_unknown(items: Map[Any], unknown: Unknown) -> None:
+    """Makes a map use the state's table of unknown fields, so that an object keeps them wherever a handler moves it."""
+    assert unknown is not None
+    unknown.update(items._unknown or {})
+    items._unknown = unknown
+
+
 def changes(items: Map[Any]) -> list[protocol.Effect]:
     """Returns the effects that store what has been done to a map."""
     effects: list[protocol.Effect] = [protocol.Clear(items._name)] if items._is_cleared else []

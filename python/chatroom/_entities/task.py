@@ -11,7 +11,7 @@ from collections.abc import Callable, Coroutine, Generator
 from types import CoroutineType, coroutine
 from typing import Any
 
-from . import background_tasks, hook, protocol, shared, wire
+from . import background_tasks, hook, maps, protocol, shared, wire
 from .codec import Codec, Unknown, Whole, marks, unchecked
 from .context import LATER, Context
 from .definition import EntityType, Handler
@@ -217,6 +217,8 @@ class _Call(Run):
         self._arguments = arguments
         self._unknown: Unknown = {}
         self._instance = instance = kind.load(task.state, self._unknown)
+        for name in kind.maps:
+            maps.share_unknown(vars(instance)[name], self._unknown)
         self._before = task.state or ("" if kind.has_generated_default or handler.is_query else kind.dump(instance))
         self._scope = scope = Scope(host, task, handler.is_query)
         self._span = span = Span(host, task) if TRACER in sys.modules else None
@@ -305,7 +307,9 @@ class _Call(Run):
         """Lets go of the instance. If the application still holds it, it is checked when that lets go too."""
         self._released = weakref.ref(self._instance)
         is_deleted = self._context._final_state is not None
-        # The table of unknown fields holds the instance too.
+        # The table of unknown fields may hold the instance, whose maps hold the table.
+        if self._unknown:
+            self._unknown.pop(id(self._instance), None)
         del self._instance, self._context, self._unknown
         if (instance := self._released()) is not None and not is_deleted:
             report = functools.partial(self._host.report, self._task)
