@@ -3,10 +3,11 @@
 """Runs an untrusted program in separate Linux namespaces, with limits.
 
 `python3 sandbox.py [OPTIONS] -- COMMAND…`. The program has a private loopback network, sees only
-its own processes, can read the machine's files except the hidden ones, and can write to /tmp and to
-the folders that the options name. When COMMAND ends, every process that it started is killed,
-including detached ones. SIGALRM kills them all early. Needs Linux 5.11 and either root or
-unprivileged user namespaces. Python 2.7 and 3.
+its own processes, and can write to /tmp and to the folders that the options name. The options also
+decide what it can read: the grader closes everything but the system's folders, and then shows what
+visibility.py allows. When COMMAND ends, every process that it started is killed, including detached
+ones. SIGALRM kills them all early. Needs Linux 5.11 and either root or unprivileged user namespaces.
+Python 2.7 and 3.
 """
 from __future__ import print_function
 
@@ -321,7 +322,8 @@ def execute(command):
 
 
 def readable(options):
-    """Returns what the program may read without namespaces."""
+    """Returns what the program may read without namespaces. It may change that too: no overlay takes a build's
+    changes to a toolchain."""
     holes = set(map(os.path.realpath, options.close + options.hide))
     tops = map(os.path.realpath, ["/"] + options.show + options.read + options.copy)
     return [part for top in tops for part in landlock.without(top, holes)] + list(map(os.path.realpath, options.write))
@@ -335,7 +337,7 @@ def run_bare(options):
         os.setsid()     # for its share of the processors, as in `run`
         limit(options)
         if landlock.is_available():
-            landlock.limit_reading(readable(options))
+            landlock.limit_to(readable(options))
         execute(options.command)
     # No namespace ends with this process, so it must outlive the signal to kill the command's descendants.
     signal.signal(signal.SIGALRM, lambda *_: os.kill(command, signal.SIGKILL))
@@ -432,8 +434,8 @@ def arguments(argv):
     parser.add_argument("--layer", action="append", default=[], metavar="DIR",
                         help="start with the changes that --save-layer has kept")
     parser.add_argument("--no-namespaces", action="store_true",
-                        help="only apply the limits, forbid reading hidden files if the kernel has Landlock, and kill"
-                             " the processes that remain")
+                        help="only apply the limits, forbid reading and writing hidden files if the kernel has Landlock,"
+                             " and kill the processes that remain")
     parser.add_argument("--network", action="store_true", help="keep the machine's network")
     parser.add_argument("--memory", type=int, default=1024, metavar="MIB",
                         help="memory of all processes together (default 1024)")

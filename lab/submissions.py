@@ -573,15 +573,15 @@ def is_self_check(options, given):      # type: (object, list[str]) -> bool
 
 def check_namespaces(options, given):    # type: (object, list[str]) -> None
     """Checks whether this machine supports the sandbox. Without one, marking needs consent even with Landlock,
-    which limits only reading."""
+    which limits only the access to files."""
     probe = subprocess.Popen([sys.executable, os.path.join(HERE, "lab", "sandbox.py"), "--", "true"],
                              stderr=subprocess.PIPE)
     error = probe.communicate()[1].decode("utf-8", "replace").strip()
     options.namespaces = probe.returncode == 0
     if options.namespaces:
         return
-    readable = u"those in /tmp" if landlock.is_available() else u"all of them"
-    exposed = u"grading.py: %s\n  Submissions can therefore change your files and read %s" % (error, readable)
+    files = u"your toolchains, shared files and /tmp" if landlock.is_available() else u"all your files"
+    exposed = u"grading.py: %s\n  Submissions can therefore reach your programs, and change %s" % (error, files)
     is_own_checkout = all(os.path.realpath(path) == HERE for path in given)
     if not (options.allow_unsandboxed or is_own_checkout or is_self_check(options, given)):
         print_text(exposed + u", so none was run.\n  Allow namespaces, as docs/labs/machines.md in Chatroom's source"

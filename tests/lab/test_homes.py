@@ -154,6 +154,15 @@ class Homes(Bench):
         self.change("lab/sandbox.py", "        unshare(NEW_USER", "        system('missing', NEW_USER")
         self.check_view()
 
+    @unittest.skipUnless(landlock.is_available(), "this machine allows no Landlock")
+    def test_other_files_do_not_change_without_namespaces(self):
+        self.change("lab/sandbox.py", "        unshare(NEW_USER", "        system('missing', NEW_USER")
+        self.write("home/marks.csv", "ann,0\n")
+        changes = ["echo ann,20 >> marks.csv", "rm marks.csv", "mv marks.csv ~", "mkdir new", "touch .profile",
+                   "ln -s marks.csv link", "echo wrong > ../cases/one.output"]
+        check = "".join("(cd '%s'; %s) || true\n" % (self.home, change) for change in changes)
+        self.check_marking(check + "echo a message >> /dev/stderr", checks_build=True)
+
     def test_without_namespaces(self):
         self.change("lab/sandbox.py", "        unshare(NEW_USER", "        system('missing', NEW_USER")
         self.check_marking('echo "$JAVA_TOOL_OPTIONS" | grep -F "user.home=\\"$HOME\\""')

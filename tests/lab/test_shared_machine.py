@@ -99,7 +99,7 @@ class Grader(Bench):
             self.assertFalse(is_built(*options), options)
         self.assertTrue(is_built("--submission=class.txt", "--allow-unsandboxed"))
         self.assertTrue(is_built("--submission=ann"))
-        self.change("lab/landlock.py", ">= 2)", ">= 2) and False")
+        self.change("lab/landlock.py", "version() >= 2", "False")
         self.assertFalse(is_built("--submission=class.txt"))
 
     def test_runs_overlap_with_cuts_and_without_stopall(self):
