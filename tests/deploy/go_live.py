@@ -15,7 +15,6 @@ import ssl
 import subprocess
 import threading
 import time
-import urllib.request
 from contextlib import contextmanager
 
 from hosts import ROOT, TIMEOUT, Network, isolate, until
@@ -133,8 +132,8 @@ def eventually(holds, what):
 
 
 def prometheus(path):
-    with urllib.request.urlopen(f"http://{ALPHA}:9090/api/v1/{path}", timeout=TIMEOUT) as response:
-        return json.load(response)["data"]
+    curl = f"curl -fsS --retry 10 --retry-connrefused 'http://127.0.0.1:9090/api/v1/{path}'"
+    return json.loads(subprocess.check_output(["ssh", ALPHA, curl], stdin=subprocess.DEVNULL, timeout=TIMEOUT))["data"]
 
 
 def values(query):
@@ -230,6 +229,8 @@ class Recipe:
         everywhere = dict.fromkeys([SITE, *HOSTS], 1)
         eventually(lambda: values("probe_success") == everywhere, "the site is visited")
         assert values("probe_ssl_earliest_cert_expiry").keys() == everywhere.keys()
+        listeners = self.network.ssh(ALPHA, "ss -Hltn 'sport = 9090 or sport = 9115'").splitlines()
+        assert {line.split()[3] for line in listeners} == {"127.0.0.1:9090", "127.0.0.1:9115"}, listeners
         self.network.ssh(ALPHA, "ls /var/lib/chatroom-backup/*.backup && systemctl is-active chatroom-backup.timer")
 
     def stop_an_nginx(self):
