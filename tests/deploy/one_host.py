@@ -200,6 +200,22 @@ class Backups(Host):
         self.assertIn("1G must stay free", ssh("journalctl --sync; journalctl -u chatroom-backup"))
 
 
+class StateDisk(Host):
+    STATE = "/var/lib/private/chatroom"
+
+    @classmethod
+    def setUpClass(cls) -> None:
+        page = cls.prepare()
+        # On a real host, systemd-tmpfiles has created the outer folder.
+        ssh(f"mkdir -m 700 /var/lib/private; mkdir {cls.STATE}; mount -t tmpfs -o mode=755 none {cls.STATE}")
+        page.run("Install", 0, 1)
+
+    def test_the_server_keeps_its_state_on_the_disk(self) -> None:
+        Shop(self.home / "shop").visit(ALPHA)
+        self.assertEqual(ssh("findmnt -no TARGET --target /var/lib/chatroom/"), self.STATE)
+        self.assertTrue(ssh(f"find {self.STATE} -type f"))
+
+
 class EarlierReleases(Host):
     """The package's units find files that an earlier manual told the operator to create."""
 
