@@ -509,7 +509,10 @@ def mark(cases, kept, options):
         saved_runs.follow_renames(kept, paths, folders[3:])
     submissions = [Submission(*each + (options,)) for each in zip(parts, paths, folders[3:])]
     if options.reference:
-        submissions.insert(0, Submission(REFERENCE, HERE, folders[0], options))
+        name = REFERENCE
+        while name in parts:    # reports group their rows by name
+            name = "our " + name
+        submissions.insert(0, Submission(name, HERE, folders[0], options))
         submissions[0].is_reference = True
     check_namespaces(options, options.submission)
     points = points_of(options, cases)

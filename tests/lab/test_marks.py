@@ -170,6 +170,16 @@ class Verdicts(Bench):
         self.write("process", "#!/bin/sh\nexit 1\n", 0o755)
         self.assertEqual(self.with_reference(), (1, b"1 passed, 0 failed; the reference failed 1 of 1"))
 
+    def test_the_reference_does_not_share_its_name_with_a_submission(self):
+        self.write("process", "#!/bin/sh\nexit 1\n", 0o755)
+        os.rename(self.path("ann"), self.path("reference"))
+        self.run_tool("grading.py", [
+            self.path("cases"), "--submission", self.path("reference"), "--connect-after", "0.01", "--reference",
+            "--report", self.path("report.json")], LAB_BINARY="")
+        with open(self.path("report.json")) as source:
+            points = {row["submission"]: row["points"] for row in json.load(source)}
+        self.assertEqual(points, {"our reference": 0, "reference": 1})
+
     def test_the_program_of_the_reference_may_be_in_a_hidden_folder(self):
         hidden = tempfile.mkdtemp(dir="/tmp")
         self.addCleanup(shutil.rmtree, hidden)
