@@ -380,7 +380,12 @@ impl Restore {
         })?;
         let mut progress = Progress::new("restored", backup.used() as u64);
         let number = begun.strip_prefix(b"restore ").ok_or_else(unexpected)?;
-        for step in backup.restoration() {
+        let parsed = str::from_utf8(number)
+            .ok()
+            .and_then(|text| text.parse().ok());
+        // An incarnation is the date in nanoseconds.
+        let date = chatroom_host::process::incarnation();
+        for step in backup.restoration(parsed.ok_or_else(unexpected)?, date) {
             progress.add(step.iter().map(Vec::len).sum());
             let words = [b"restore", number].into_iter();
             let words: Vec<_> = words.chain(step.iter().map(Vec::as_slice)).collect();

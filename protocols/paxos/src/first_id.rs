@@ -22,9 +22,9 @@ use crate::value::Entry;
 use alloc::vec::Vec;
 use chatroom_consensus::checksum;
 use chatroom_machine::Instant;
+use chatroom_store::replica::dated_ids::{self, RANGE};
 use chatroom_store::replica::numbers::{number, push_number};
 use chatroom_store::replica::state_machine::StateMachine;
-use core::ops::Range;
 
 /// The number in a prefix that sets no first id.
 pub(crate) const NO_FIRST_ID: u64 = 0;
@@ -32,14 +32,6 @@ pub(crate) const NO_FIRST_ID: u64 = 0;
 pub(crate) const SECOND_RULES: u64 = 2;
 /// The first version of the messages that has that prefix.
 pub(crate) const SECOND_RULES_SINCE: u32 = 5;
-/// The range of first ids: above the ids of a log that has none, and low enough for clients that
-/// parse numbers as doubles.
-pub(crate) const RANGE: Range<u64> = 1 << 48..5 << 48;
-/// The first id grows by one per this many nanoseconds of wall-clock time. A log would have to
-/// average a million ids a second to reach the ids of a later one.
-const NANOS_PER_ID: u64 = 1_024;
-/// The start of 2026 in nanoseconds since 1970. From then, [`RANGE`] lasts until 2062.
-const FIRST_DATE: u64 = 1_767_225_600_000_000_000;
 /// The maximum length of an encoded first id, in bytes.
 pub(crate) const MAX_LEN: usize = 18;
 
@@ -64,14 +56,6 @@ pub(crate) fn take(bytes: &mut &[u8]) -> Option<u64> {
     Some(first_id)
 }
 
-/// Returns the first id of a log that begins `now`, if `incarnation` is the date of the server's
-/// start. Revisions serve as fencing tokens, so a later log needs higher ones.
-fn by_date(incarnation: u64, now: Instant) -> Option<u64> {
-    let started = incarnation.checked_sub(FIRST_DATE)?;
-    let nanos = started.saturating_add(now.as_micros().saturating_mul(1_000));
-    Some(RANGE.start + nanos / NANOS_PER_ID).filter(|first_id| RANGE.contains(first_id))
-}
-
 impl<S: StateMachine, R: Rules> Paxos<S, R> {
     /// Returns the number in the prefix of the values that this leader proposes now, if they need
     /// one.
@@ -81,7 +65,10 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         }
         // A server without an incarnation number has nothing from which to derive a unique range.
         if self.state.awaits_first_id() && self.incarnation != 0 {
-            return by_date(self.incarnation, now).or_else(|| Some(self.scattered_first_id(now)));
+            // That number is normally the date of the server's start.
+            let uptime = now.as_micros().saturating_mul(1_000);
+            let dated = dated_ids::at(self.incarnation.saturating_add(uptime));
+            return Some(dated.unwrap_or_else(|| self.scattered_first_id(now)));
         }
         if !self.state.has_old_rules() {
             return None;

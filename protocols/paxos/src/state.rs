@@ -11,6 +11,7 @@ use alloc::string::String;
 use alloc::vec;
 use alloc::vec::Vec;
 use chatroom_consensus::{Members, Memberships};
+use chatroom_store::replica::dated_ids;
 use chatroom_store::replica::numbers::number;
 use chatroom_store::replica::state_machine::{Origin, Reply, StateMachine, write_all};
 use core::fmt::Write;
@@ -130,7 +131,7 @@ impl<S: StateMachine> State<S> {
             self.memberships.apply(window, self.next, change);
         }
         if let Some(first_id) = value.first_id() {
-            if self.awaits_first_id() && first_id::RANGE.contains(&first_id) {
+            if self.awaits_first_id() && dated_ids::RANGE.contains(&first_id) {
                 self.first_id = Some(first_id);
                 self.machine.set_first_id(first_id);
             }

@@ -18,6 +18,7 @@
 
 pub mod budget;
 pub mod compaction;
+pub mod dated_ids;
 pub mod escape;
 pub mod framing;
 pub mod numbers;

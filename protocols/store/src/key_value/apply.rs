@@ -321,7 +321,7 @@ impl KeyValue {
                 return Err(format!("{count} keys were restored: expected {keys}"));
             }
             Restore::End(_, next) => {
-                // `next` comes from the backup, so it is the same in every group that restores it.
+                // A client of 0.1.6 sends the same `next` to every group that restores its backup.
                 let next = (next + self.first_id).min(*NUMBERS.end());
                 self.history.revision = self.history.revision.max(next);
                 self.leases.last = self.leases.last.max(next);

@@ -5,6 +5,7 @@ use super::refusal::Refusal;
 use super::update::{Lifetime, MAX_STEPS, NUMBERS, Write};
 use super::{Host, KeyValue};
 use crate::pairs::Pair;
+use crate::replica::dated_ids::{self, RANGE};
 use crate::replica::escape::push_word;
 use alloc::collections::BTreeMap;
 use alloc::string::ToString;
@@ -14,8 +15,8 @@ use chatroom_machine::Duration;
 
 /// The size up to which pairs share a command, in bytes.
 const BATCH: usize = 16 << 10;
-/// How far a restore advances revisions and lease ids. Clients of the old group may hold ids issued
-/// after the backup was taken, and the new group must not reuse those.
+/// How far a restore advances revisions and lease ids that are ahead of the date. Clients of the old
+/// group may hold ids issued after the backup was taken, and the new group must not reuse those.
 const ID_GAP: u64 = 1 << 40;
 
 impl KeyValue {
@@ -41,12 +42,13 @@ impl KeyValue {
 
     /// Returns the commands that copy this store into an empty one, each as a list of words. First
     /// send `restore`, which is answered with `restore NUMBER`, where `NUMBER` identifies this
-    /// restore. Then send each command prefixed with those two words.
+    /// restore. Then send each command prefixed with those two words. `date` is the present time in
+    /// nanoseconds since 1970.
     ///
     /// Leases restart with their full TTL. The change history is not restored, so watchers must
     /// scan again.
     #[must_use]
-    pub fn restoration(&self) -> Vec<Vec<Vec<u8>>> {
+    pub fn restoration(&self, number: u64, date: u64) -> Vec<Vec<Vec<u8>>> {
         let text = |number: u64| number.to_string().into_bytes();
         let mut steps = Vec::new();
         let leases: Vec<_> = self.leases.iter().collect();
@@ -78,11 +80,22 @@ impl KeyValue {
                 step.append(&mut words);
             }
         }
-        let next = self.history.revision.max(self.leases.last) + ID_GAP;
         let keys = self.pairs.len() as u64;
-        let next = next.min(*NUMBERS.end());
+        // The new group adds its first id, which is just below `number`.
+        let current = dated_ids::at(date).unwrap_or(RANGE.start).max(number);
+        let next = (self.id_after(current) - number).min(*NUMBERS.end());
         steps.push(vec![b"end".to_vec(), text(keys), text(next)]);
         steps
+    }
+
+    /// Returns the id from which a restored copy counts, if an empty store would count from `current`.
+    fn id_after(&self, current: u64) -> u64 {
+        let saved = self.history.revision.max(self.leases.last);
+        if current > saved {
+            return current;
+        }
+        // The date still puts each restore of this backup above the previous one.
+        saved + ID_GAP + (current - RANGE.start)
     }
 }
 

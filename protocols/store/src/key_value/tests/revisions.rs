@@ -70,11 +70,11 @@ fn restores_raise_the_revisions_of_keys() {
     for step in steps(&original) {
         assert_eq!(ask(&mut restored, step), "ok");
     }
-    original.advance_ids(1 << 40);
+    original.advance_ids((1 << 48) - 1);
     for store in [original, restored] {
         dialogue(
             &mut through_snapshot(&store),
-            "stat a => stat 1099511627777 1\ncommit put a 2 => revision 1099511627778",
+            "stat a => stat 281474976710656 1\ncommit put a 2 => revision 281474976710657",
         );
     }
 }

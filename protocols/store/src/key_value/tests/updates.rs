@@ -6,6 +6,10 @@ use crate::replica::Sessions;
 use alloc::collections::BTreeMap;
 use proptest::prelude::*;
 
+const SECOND: u64 = 1_000_000_000;
+/// A date in 2027.
+const DATE: u64 = 1_800_000_000 * SECOND;
+
 /// Executes a line as a server does.
 pub(super) fn ask<S: StateMachine>(store: &mut S, line: impl AsRef<[u8]>) -> String {
     match S::parse(line.as_ref(), 64 << 10) {
@@ -47,7 +51,7 @@ pub(super) fn through_snapshot(store: &KeyValue) -> KeyValue {
 
 /// Returns the lines of a restoration, after the first.
 pub(super) fn steps(backup: &KeyValue) -> Vec<Vec<u8>> {
-    let lines = backup.restoration().into_iter().map(|words| {
+    let lines = backup.restoration(0, 0).into_iter().map(|words| {
         let mut line = b"restore 0".to_vec();
         for word in words {
             line.push(b' ');
@@ -248,7 +252,7 @@ fn nobody_sees_half_a_restoration() {
         store,
         "get stray => none
          get k299 => value %00
-         revision => revision 1099511628078
+         revision => revision 281474976710656
          watch 302 => error no revision 302…
          restore => error the store has 302 keys and 1 leases: expected a new group…
          @0 1 put a 1 => ok
@@ -337,6 +341,8 @@ fn each_restore_of_a_backup_has_its_own_ids_above_those_of_the_backup() {
         &mut original,
         "lease 500 => lease 9001\nhold 9001 lock ann => ok",
     );
+    // As if it had begun with 0.1.6, far ahead of the date.
+    original.advance_ids(4 << 48);
     let number = |reply: String| {
         reply
             .rsplit(' ')
@@ -346,16 +352,16 @@ fn each_restore_of_a_backup_has_its_own_ids_above_those_of_the_backup() {
     };
     let mut earlier =
         ["lease 500", "revision"].map(|line| number(ask(&mut original.clone(), line)));
-    for first_id in [2_000, 1_000] {
+    for (first_id, date) in [(2_000, DATE), (1_000, DATE + SECOND)] {
         let mut store = KeyValue::default();
         store.set_first_id(first_id);
         let begun = ask(&mut store, "restore");
-        for step in through_snapshot(&original).restoration() {
+        for step in through_snapshot(&original).restoration(first_id, date) {
             let line = [begun.as_bytes(), &step.join(&b' ')].join(&b' ');
             assert_eq!(ask(&mut store, line), "ok");
         }
         let own = ["lease 500", "revision"].map(|line| number(ask(&mut store, line)));
-        assert!(own.iter().all(|id| *id > 9_002), "{own:?}");
+        assert!(own.iter().min() > earlier.iter().max(), "{own:?}");
         let [lease, revision] = core::mem::replace(&mut earlier, own);
         for line in [format!("renew {lease}"), format!("watch {revision}")] {
             assert_eq!(
@@ -365,5 +371,38 @@ fn each_restore_of_a_backup_has_its_own_ids_above_those_of_the_backup() {
             );
         }
         dialogue(&mut store, "renew 9001 => ok\nget lock => value ann");
+    }
+}
+
+proptest! {
+    /// Each store starts empty or from the backup of any earlier one, perhaps long after its own start.
+    #[test]
+    fn revisions_rise_from_store_to_store_and_fit_a_double(
+        stores in proptest::collection::vec((1..1_000_000_u64, any::<Option<usize>>(), any::<bool>()), 1..60),
+    ) {
+        let mut date = DATE;
+        let mut backups: Vec<KeyValue> = Vec::new();
+        let mut highest = 0;
+        for (seconds, backup, is_standby) in stores {
+            let before = date;
+            date += seconds * SECOND;
+            let backup = backup.and_then(|index| backups.get(index.checked_rem(backups.len())?));
+            let started = if is_standby && backup.is_some() { before } else { date };
+            let first_id = crate::replica::dated_ids::at(started).expect("it is a date");
+            let mut store = KeyValue::default();
+            store.set_first_id(first_id);
+            if let Some(backup) = backup {
+                let begun = ask(&mut store, "restore");
+                for step in backup.restoration(first_id, date) {
+                    let line = [begun.as_bytes(), &step.join(&b' ')].join(&b' ');
+                    prop_assert_eq!(ask(&mut store, line), "ok");
+                }
+            }
+            ask(&mut store, "put a 1");
+            prop_assert!((highest + 1..1 << 53).contains(&store.history.revision));
+            backups.push(through_snapshot(&store));
+            ask(&mut store, "put a 2");
+            highest = store.history.revision;
+        }
     }
 }
