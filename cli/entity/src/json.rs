@@ -103,6 +103,24 @@ pub(crate) fn are_identical(left: &Object, right: &Object) -> bool {
     left.keys().eq(right.keys()) && pairs.all(|(left, right)| left.is_identical(right))
 }
 
+/// Returns whether `plain` is what [`Json::plain`] makes of `typed`, without making a copy.
+pub(crate) fn are_written_as(typed: &Object, plain: &Object) -> bool {
+    let has_field = |(name, typed): (&String, &Json)| {
+        plain
+            .get(name)
+            .is_some_and(|plain| typed.is_written_as(plain))
+    };
+    typed.len() == plain.len() && typed.iter().all(has_field)
+}
+
+/// Writes an object without making a [`Json`] of it.
+pub(crate) fn text(object: &Object) -> String {
+    let mut text = Vec::new();
+    let written = serde_json::Serializer::new(&mut text).collect_map(object);
+    written.expect("all keys are strings");
+    String::from_utf8(text).expect("JSON is UTF-8")
+}
+
 impl Json {
     /// Encodes a value without any check.
     pub(crate) fn of(what: &str, value: impl Serialize) -> Result<Self> {
@@ -260,6 +278,18 @@ impl Json {
         self.as_array().iter().chain(values)
     }
 
+    fn is_written_as(&self, plain: &Self) -> bool {
+        match (self.content(), plain) {
+            (Self::Object(typed), Self::Object(plain)) => are_written_as(typed, plain),
+            (Self::Array(typed), Self::Array(plain)) => {
+                let mut pairs = typed.iter().zip(plain);
+                typed.len() == plain.len() && pairs.all(|(typed, plain)| typed.is_written_as(plain))
+            }
+            (typed @ (Self::F32(_) | Self::Variant(_)), _) => typed.clone().plain() == *plain,
+            (typed, _) => typed == plain,
+        }
+    }
+
     fn is_identical(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Object(left), Self::Object(right)) => are_identical(left, right),
@@ -391,5 +421,46 @@ impl<'de> de::Visitor<'de> for Visitor {
             return Ok(Json::Scalar(Value::Number(number)));
         }
         Ok(json)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
+    /// Has few distinct values, so that two of them are often equal.
+    fn any_typed() -> impl Strategy<Value = Json> {
+        let leaves = vec![
+            NULL.clone(),
+            Json::SomeNull,
+            Json::F32(0.1),
+            Json::Scalar(0.1.into()),
+            Json::Variant("a".into()),
+            Json::Scalar("a".into()),
+        ];
+        prop::sample::select(leaves).prop_recursive(3, 8, 2, |part| {
+            let in_struct = |content| {
+                let shape = Shape::default();
+                Json::Struct(Box::new(Struct { shape, content }))
+            };
+            prop_oneof![
+                vec(part.clone(), 0..2).prop_map(Json::Array),
+                vec(("[ab]", part.clone()), 0..3)
+                    .prop_map(|all| Json::Object(Object::from_iter(all))),
+                part.clone().prop_map(in_struct),
+                [part.clone(), part].prop_map(|both| Json::Twice(Box::new(both))),
+            ]
+        })
+    }
+
+    proptest! {
+        #[test]
+        fn comparing_without_a_copy_agrees_with_comparing_a_plain_copy(typed in any_typed(), other in any_typed()) {
+            let (plain, other) = (typed.clone().plain(), other.plain());
+            prop_assert!(typed.is_written_as(&plain));
+            prop_assert_eq!(typed.is_written_as(&other), plain == other);
+        }
     }
 }

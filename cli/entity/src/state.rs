@@ -16,9 +16,8 @@ const VERSION: &str = "$version";
 pub(crate) struct Original {
     /// What the server has stored, after upgrades.
     pub(crate) stored: Object,
-    /// The part of `stored` that this code knows, with defaults.
-    pub(crate) known: Object,
-    /// The same as [`Json::typed`] has it, which shows the changes that JSON would lose.
+    /// The part of `stored` that this code knows, with defaults. It is [typed](Json::typed), which
+    /// shows the changes that JSON would lose.
     typed: Object,
     maps: Maps,
     is_new: bool,
@@ -53,7 +52,6 @@ pub(crate) fn load<E: Entity>(text: &str, reader: Option<&Arc<Reader>>) -> Resul
     }
     let original = Original {
         stored,
-        known: plain(typed.clone()),
         typed,
         maps,
         is_new: text.is_empty(),
@@ -63,18 +61,32 @@ pub(crate) fn load<E: Entity>(text: &str, reader: Option<&Arc<Reader>>) -> Resul
 }
 
 impl Original {
+    /// Returns the part of `stored` that this code knows, with defaults.
+    pub(crate) fn known(&self) -> Object {
+        plain(self.typed.clone())
+    }
+
+    /// Returns whether `stored` equals [`known`](Self::known).
+    pub(crate) fn is_all_known(&self) -> bool {
+        json::are_written_as(&self.typed, &self.stored)
+    }
+
     /// Like [`snapshot`], before the handler ran.
     pub(crate) fn snapshot(&self) -> Object {
-        with_put_items(self.known.clone(), &self.maps)
+        with_put_items(self.known(), &self.maps)
     }
 
     /// Returns a field that the handler has changed, if there is one.
     pub(crate) fn changed_field<E: Entity>(&self, entity: &E) -> Result<Option<String>> {
-        let (new, maps) = split(entity)?;
+        let (new, maps) = split_typed(entity)?;
+        if new == self.typed && maps == self.maps {
+            return Ok(None);
+        }
+        let (new, known) = (plain(new), self.known());
         let is_changed = |name: &&String| {
-            new.get(*name) != self.known.get(*name) || maps.get(*name) != self.maps.get(*name)
+            new.get(*name) != known.get(*name) || maps.get(*name) != self.maps.get(*name)
         };
-        let mut names = new.keys().chain(self.known.keys()).chain(maps.keys());
+        let mut names = new.keys().chain(known.keys()).chain(maps.keys());
         Ok(names.find(is_changed).cloned())
     }
 
@@ -100,8 +112,9 @@ impl Original {
         if !is_same {
             unstable = self.check::<E>(&typed)?;
         }
+        let is_all_known = self.is_all_known();
         let rewrite = (!is_same).then(|| Rewrite {
-            stored: (self.stored != self.known).then_some(Json::Object(self.stored)),
+            stored: (!is_all_known).then_some(Json::Object(self.stored)),
             known: Json::Object(self.typed),
             new: &typed,
             declared: || names::of::<E>().fields,
@@ -164,7 +177,7 @@ impl Original {
     /// Returns whether reading the state again gives the same value. It does not if a missing
     /// field has a generated default, which the handler may have told to its caller.
     fn is_repeatable<E: Entity>(&self) -> Result<bool> {
-        if self.known == self.stored {
+        if self.is_all_known() {
             return Ok(true);
         }
         let again = if self.is_new {
@@ -173,7 +186,7 @@ impl Original {
             read(&self.stored, None)?
         };
         let generated = defaults::generated::<E>()?;
-        Ok(to_object(&again)? == self.known
+        Ok(to_object(&again)? == self.known()
             && generated.iter().all(|name| self.stored.contains_key(name)))
     }
 }
@@ -240,6 +253,13 @@ fn upgrade<E: Entity>(state: &mut Object) -> Result<bool> {
 
 pub(crate) fn read<E: Entity>(stored: &Object, reader: Option<&Arc<Reader>>) -> Result<E> {
     let (defaults, maps) = split(&E::default())?;
+    // Only a state that needs further fields is copied, or one whose error must be explained.
+    if maps.is_empty()
+        && defaults.keys().all(|name| stored.contains_key(name))
+        && let Ok(entity) = serde_json::from_str(&json::text(stored))
+    {
+        return Ok(entity);
+    }
     field::join(
         stored.clone(),
         &maps,

@@ -143,6 +143,7 @@ impl ser::Serializer for Serializer {
         let fields = Vec::with_capacity(length);
         Ok(Fields {
             shape: Shape { name, fields },
+            fields: Object::with_capacity(length),
             ..Fields::default()
         })
     }

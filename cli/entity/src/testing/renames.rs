@@ -90,9 +90,9 @@ impl Renames {
 /// Returns the warnings for the fields of a state other than its maps, at any depth.
 pub(super) fn in_state(entity_type: &str, state: &Original) -> BTreeSet<String> {
     let mut warnings = BTreeSet::new();
-    if state.stored != state.known {
+    if !state.is_all_known() {
         let stored = Json::Object(state.stored.clone()).to_value();
-        let known = Json::Object(state.known.clone()).to_value();
+        let known = Json::Object(state.known()).to_value();
         compare(&stored, &known, &mut |field, missing| {
             warnings.insert(format!(
                 "a stored {entity_type} has data in {field}, which the code does not know, and lacks {missing}: if the field was renamed, move its data in `upgrade` [renamed-field:{entity_type}.{field}]"
