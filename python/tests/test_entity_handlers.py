@@ -221,6 +221,30 @@ class Effects(unittest.TestCase):
             list(harness.find(Purse, cents=200))
         self.assertEqual(list(harness.find(Purse)), ["odd", "old"])
 
+    def test_find_decodes_a_state_only_once_and_sees_changes_between_pages(self) -> None:
+        decoded = []
+
+        def upgrade(state, version):
+            decoded.append(state["euros"])
+            return {"cents": 100 * state["euros"]}
+
+        @chatroom.entity(index=["cents"], version=2, upgrade=upgrade)
+        class Purse:
+            cents: int = 0
+
+            def get(self, ctx) -> int:
+                return self.cents
+
+        harness = chatroom.Harness(Purse)
+        for euros, key in enumerate("abc", 1):
+            harness.set_state(Purse, key, {"euros": euros}, version=1)
+        found = harness.find(Purse, cents__gt=0).order_by("cents")
+        page = found.page(1)
+        harness.set_state(Purse, "b", {"euros": 4}, version=1)
+        self.assertEqual(page.keys + found.page(after=page.next).keys, ["a", "c", "b"])
+        self.assertEqual(list(harness.find(Purse, cents=200)), [])
+        self.assertEqual(decoded, [1, 2, 3, 4])
+
 
 class Examples(unittest.TestCase):
     def test_a_transfer_conserves_money_however_it_ends(self):

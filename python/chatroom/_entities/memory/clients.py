@@ -23,7 +23,6 @@ from ..proxy import Invocation, type_name
 from ..requests import Requester
 from .events import Events
 from .frontend import Frontend
-from .search import search
 
 # The default of the real clients, in seconds.
 _TIMEOUT = 30.0
@@ -71,7 +70,7 @@ class _Requester(Requester):
         with checking():
             for field in filter(None, (order, *fields[::3])):
                 query.codec(field)
-        page = search(self._frontend.servers.states(name), query, int(limit), after)
+        page = self._frontend.indexes.search(self._frontend.servers.states(name), query, int(limit), after)
         return "\t".join([page.next or "", *page.keys])
 
 

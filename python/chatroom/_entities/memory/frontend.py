@@ -17,6 +17,7 @@ from ..results import NotFoundError, error_for
 from .agenda import Agenda
 from .entity import Address, Call
 from .queues import AGAIN
+from .search import Indexes
 from .servers import Servers
 
 # The clock follows a client that waits in steps of this many milliseconds.
@@ -43,6 +44,7 @@ class Frontend:
     def __init__(self, servers: Servers, agenda: Agenda, retention: int) -> None:
         self.servers, self.agenda, self._retention = servers, agenda, retention
         self._kept: dict[tuple[Address, str, str], _Kept] = {}
+        self.indexes = Indexes()
 
     def kind(self, name: str) -> EntityType:
         """Returns the type with this name."""
