@@ -296,6 +296,8 @@ class SubmissionCase(Case):
         if not self.is_alone and work != HERE:      # it may kill the servers of other runs by name
             command.append("--without-stopall")
         more = ["--copy", os.path.dirname(self.copied)] if self.configuration() else []
+        if work == HERE and not self.options.namespaces:
+            more += ["--write", HERE]   # Landlock can't let a folder gain files while it hides a part of it
         return self.submission.sandboxed(command, "--copy", work, *more, **self.limits())
 
     def configuration(self):
