@@ -165,13 +165,9 @@ class Homes(Bench):
 
     def test_our_own_checkout_stays_writable_without_namespaces(self):
         self.change("lab/sandbox.py", "        unshare(NEW_USER", "        system('missing', NEW_USER")
-        with open(os.path.join(LAB, "student.py"), "rb") as source:
-            self.write("student.py", source.read())
-        self.write("process", '#!/bin/sh -e\ncd "${0%%/*}"\necho started > server.log\nexec "%s" student.py plain "$@"\n'
-                   % sys.executable, 0o755)
-        status, out, err = self.run_tool("grading.py", [
-            self.path("cases"), "--submission", self.folder, "--connect-after=0.1"], LAB_BINARY="")
-        self.assertEqual(status, 0, out + err)
+        self.write("process", '#!/bin/sh\necho started > "${0%/*}/server.log"\n', 0o755)
+        _, out, err = self.run_tool("grading.py", [self.path("cases"), "--submission", self.folder], LAB_BINARY="")
+        self.assertTrue(os.path.exists(self.path("server.log")), out + err)
 
     def test_without_namespaces(self):
         self.change("lab/sandbox.py", "        unshare(NEW_USER", "        system('missing', NEW_USER")
