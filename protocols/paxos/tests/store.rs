@@ -207,7 +207,7 @@ fn lease_survives_a_restart_but_not_a_new_history() {
 #[test]
 fn ids_of_a_later_history_are_higher() {
     const SECOND: u64 = 1_000_000_000;
-    let mut earlier = 0;
+    let mut earlier = 0_u64;
     // From a second to decades after a date in 2027.
     for delay in (0..30).map(|bits| SECOND << bits) {
         let (mut server, client) = single_in(1_800_000_000 * SECOND + delay, Disk::default());
