@@ -458,7 +458,8 @@ mod tests {
     proptest! {
         #[test]
         fn comparing_without_a_copy_agrees_with_comparing_a_plain_copy(typed in any_typed(), other in any_typed()) {
-            let (plain, other) = (typed.clone().plain(), other.plain());
+            let plain = typed.clone().plain();
+            let other = other.plain();
             prop_assert!(typed.is_written_as(&plain));
             prop_assert_eq!(typed.is_written_as(&other), plain == other);
         }

@@ -82,7 +82,8 @@ impl Original {
         if new == self.typed && maps == self.maps {
             return Ok(None);
         }
-        let (new, known) = (plain(new), self.known());
+        let new = plain(new);
+        let known = self.known();
         let is_changed = |name: &&String| {
             new.get(*name) != known.get(*name) || maps.get(*name) != self.maps.get(*name)
         };
