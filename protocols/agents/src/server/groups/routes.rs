@@ -58,7 +58,7 @@ impl Groups {
         }
         let placed = self.directory.group(group);
         let is_up = |server: &&u32| **server == self.setup.id || peers[**server].is_up;
-        let mut up = placed.voters.iter().filter(is_up);
+        let up = placed.voters.iter().filter(is_up);
         let is_chain = placed.chain.is_some() && !self.setup.is_ephemeral;
         let needed = if is_chain {
             1
@@ -68,14 +68,18 @@ impl Groups {
         if up.clone().count() < needed {
             return Availability::NoQuorum;
         }
-        // A new server creates its replicas once the metadata agent has answered it.
-        let awaits_table = |server: &u32| match &peers[*server].hello {
-            Some(hello) => !hello.runs_agents,
-            None => false,
-        };
-        let is_starting = !self.runs_agents() || up.any(awaits_table);
+        // A new server votes once it has stored the id of its disk, and creates its replicas once
+        // the metadata agent has answered it.
+        let mut hellos = up.filter_map(|server| peers[*server].hello.as_ref());
+        let awaits_disk = self.disk.storing.is_some()
+            || hellos
+                .clone()
+                .any(|hello| hello.disk == 0 && !hello.is_ephemeral);
+        let awaits_table = !self.runs_agents() || hellos.any(|hello| !hello.runs_agents);
+        let table_decides =
+            |table| table != group && self.availability(peers, table) == Availability::Deciding;
         let table = self.directory.register_group();
-        if is_starting && table.is_some_and(|table| self.may_decide(peers, table)) {
+        if awaits_disk || awaits_table && table.is_some_and(table_decides) {
             Availability::Deciding
         } else {
             Availability::NoLeader
