@@ -337,6 +337,16 @@ impl Table {
         staying.chain(&self.goal).filter(|spec| spec.name != TABLE)
     }
 
+    /// Returns whether a file with these agents is outdated. An application may add entity types
+    /// that the file does not list, and a file without agents leaves all of them to it.
+    pub(crate) fn differs_from(&self, listed: &[AgentSpec]) -> bool {
+        let listed: BTreeMap<_, _> = listed.iter().map(|spec| (&spec.name, spec)).collect();
+        let belongs_in_file =
+            |spec: &&AgentSpec| !spec.is_entity_type() || listed.contains_key(&spec.name);
+        let wanted = self.wanted().filter(belongs_in_file);
+        !listed.is_empty() && listed != wanted.map(|spec| (&spec.name, spec)).collect()
+    }
+
     /// Returns the groups that must complete the current stage before the reconfiguration can
     /// advance.
     pub(crate) fn awaited(&self) -> impl Iterator<Item = &Group> {
@@ -388,5 +398,32 @@ impl Table {
             }
         };
         self.agents.iter().map(settings).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_need_not_list_the_types_that_an_application_added() {
+        let store = || AgentSpec::new("store", "kv");
+        let cart = || AgentSpec::entity_type("Cart");
+        let composition = Composition {
+            agents: [store(), cart()].into(),
+            ..Composition::default()
+        };
+        let table = Table::of(&composition, 3);
+        assert!(!table.differs_from(&[]));
+        assert!(!table.differs_from(&[store()]));
+        assert!(!table.differs_from(&[cart(), store()]));
+
+        let sharded = AgentSpec {
+            shards: Some(7),
+            ..cart()
+        };
+        assert!(table.differs_from(&[cart()]));
+        assert!(table.differs_from(&[store(), sharded]));
+        assert!(table.differs_from(&[store(), AgentSpec::entity_type("Order")]));
     }
 }

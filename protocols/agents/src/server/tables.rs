@@ -42,12 +42,7 @@ impl Agents {
                     "the stored table of agents can't be read: start the program that wrote it";
                 return self.refusal.refuse(why);
             };
-            let wanted: BTreeMap<_, _> = table.wanted().map(|spec| (&spec.name, spec)).collect();
-            let listed = &self.setup.file.agents;
-            // A file without agents leaves them to the application.
-            if !listed.is_empty()
-                && wanted != listed.iter().map(|spec| (&spec.name, spec)).collect()
-            {
+            if table.differs_from(&self.setup.file.agents) {
                 cx.emit(AgentsEvent::Outdated);
             }
             self.set_table(cx, table);
