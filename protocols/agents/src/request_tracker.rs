@@ -12,7 +12,7 @@ mod replies;
 mod streams;
 mod timeouts;
 
-pub(crate) use timeouts::{Availability, LEADER_TIMEOUT_FACTOR};
+pub(crate) use timeouts::Availability;
 
 use crate::agent::{Address, BucketAddress, Origin};
 use crate::message::Position;
@@ -60,8 +60,7 @@ pub(crate) struct RequestTracker {
     pub(crate) detached: BTreeMap<u64, Conn>,
     pub(crate) detached_replies: Replies,
     /// Requests up to this number may never get their reply, because this server installed a
-    /// snapshot or new cluster metadata while they were open. They get the short timeout, which
-    /// `LEADER_TIMEOUT_FACTOR` does not extend.
+    /// snapshot or new cluster metadata while they were open. They always get the short timeout.
     maybe_missed: u64,
     pub(crate) streams: BTreeMap<BucketAddress, Stream>,
     /// How many streams have waiting requests.

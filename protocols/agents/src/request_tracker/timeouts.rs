@@ -15,10 +15,6 @@ use chatroom_core::ErrorCode;
 use chatroom_machine::{Conn, Duration, Instant};
 use core::iter::from_fn;
 
-/// The factor by which the request timeout grows while the agent has a leader or is electing one. A
-/// delay then means only that disks or links are slow.
-pub(crate) const LEADER_TIMEOUT_FACTOR: u64 = 16;
-
 /// Whether an agent can commit requests, as far as this server knows. Ordered from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Availability {
@@ -59,7 +55,7 @@ impl RequestTracker {
         now: Instant,
         address: BucketAddress,
         availability: Availability,
-        timeout: Duration,
+        (short, long): (Duration, Duration),
         envelopes: &mut Vec<Envelope>,
     ) -> Replies {
         let Some(stream) = self.streams.get_mut(&address) else {
@@ -70,19 +66,14 @@ impl RequestTracker {
         }
         // While a quorum is up, a brief loss of the leader must not fail requests that have already
         // waited longer than the short timeout.
-        let may_recover = now.since(stream.led_at.max(self.last_hello_at)) < timeout;
+        let may_recover = now.since(stream.led_at.max(self.last_hello_at)) < short;
         let is_late = |waiting: &&Waiting| {
             let may_succeed = match availability {
                 Availability::Deciding => waiting.request > self.maybe_missed,
                 Availability::NoLeader => may_recover,
                 Availability::NoQuorum => false,
             };
-            now.since(waiting.since)
-                >= timeout.times(if may_succeed {
-                    LEADER_TIMEOUT_FACTOR
-                } else {
-                    1
-                })
+            now.since(waiting.since) >= if may_succeed { long } else { short }
         };
         let late = stream.waiting.iter().take_while(is_late);
         let late: Vec<_> = late.map(|waiting| waiting.request).collect();

@@ -206,7 +206,7 @@ impl Groups {
                 // Enough to keep a stream's window full while acknowledgements pass through the
                 // log.
                 replies: 4 * self.setup.window(),
-                request_timeout: self.setup.longest_request_timeout(),
+                request_timeout: self.setup.long_request_timeout(Duration::ZERO),
             },
             chain: directory
                 .group(group)

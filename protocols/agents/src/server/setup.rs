@@ -2,7 +2,6 @@
 
 use crate::agent::MAX_MESSAGE;
 use crate::composition::Composition;
-use crate::request_tracker::LEADER_TIMEOUT_FACTOR;
 use chatroom_core::{Config, Times};
 use chatroom_machine::{Duration, VolumeId};
 
@@ -12,6 +11,8 @@ pub(super) const LOG: VolumeId = VolumeId(0);
 pub(super) const TICK: Duration = Duration::from_millis(100);
 /// The value is scaled up if the failure detector's timeout is above its default.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(2_000);
+/// How many times [`REQUEST_TIMEOUT`], or how many slower writes, the long timeout allows for.
+const LONG_TIMEOUT_STEPS: u64 = 16;
 
 #[derive(Debug)]
 pub(super) struct Setup {
@@ -58,7 +59,12 @@ impl Setup {
         self.times.patience(REQUEST_TIMEOUT)
     }
 
-    pub(super) fn longest_request_timeout(&self) -> Duration {
-        self.request_timeout().times(LEADER_TIMEOUT_FACTOR)
+    /// Returns the timeout while the agent has a leader or is electing one, so that a delay means
+    /// only that disks or links are slow. The first request to a new grid waits for a dozen writes.
+    /// A disk that hangs can at most double the timeout.
+    pub(super) fn long_request_timeout(&self, storing_time: Duration) -> Duration {
+        let short = self.request_timeout();
+        let step = storing_time.clamp(short, short.times(2));
+        step.times(LONG_TIMEOUT_STEPS)
     }
 }

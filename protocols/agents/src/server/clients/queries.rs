@@ -21,8 +21,8 @@ use crate::message::Endpoint;
 use crate::query::{Query, QueryId, QueryResult, ReadReply};
 use crate::reply::Reply;
 use crate::request::{Header, Request};
+use crate::request_tracker::Availability;
 use crate::request_tracker::reads::ReadKind;
-use crate::request_tracker::{Availability, LEADER_TIMEOUT_FACTOR};
 use crate::server::setup::TICK;
 use crate::trace;
 use crate::types::FRAMED;
@@ -439,12 +439,12 @@ impl Clients<'_> {
         else {
             return self.finish_read(cx, client, removed());
         };
-        let factor = if availability == Availability::Deciding {
-            LEADER_TIMEOUT_FACTOR
+        let timeout = if availability == Availability::Deciding {
+            self.groups.setup.long_request_timeout(cx.storing_time())
         } else {
-            1
+            self.groups.setup.request_timeout()
         };
-        if waited < self.groups.setup.request_timeout().times(factor) {
+        if waited < timeout {
             self.tracker
                 .begin_batch(client, VecDeque::new(), now + TICK);
         } else {

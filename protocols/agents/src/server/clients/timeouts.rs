@@ -33,7 +33,10 @@ impl Clients<'_> {
         self.tracker.relays.expire(cx.now());
         let mut envelopes = Vec::new();
         let mut resharding = BTreeMap::new();
-        let timeout = self.groups.setup.request_timeout();
+        let timeouts = (
+            self.groups.setup.request_timeout(),
+            self.groups.setup.long_request_timeout(cx.storing_time()),
+        );
         for address in self.tracker.addresses() {
             // A key bucket that moves may be with any group of its agent, and needs the one that
             // takes it.
@@ -50,7 +53,7 @@ impl Clients<'_> {
             let availability = others.map_or(own, |others| own.max(others));
             let replies =
                 self.tracker
-                    .tick(cx.now(), address, availability, timeout, &mut envelopes);
+                    .tick(cx.now(), address, availability, timeouts, &mut envelopes);
             self.reply(cx, replies);
         }
         self.groups
