@@ -97,8 +97,8 @@ struct Peer {
     skips_oversized: bool,
     /// The send-log offset from which broadcasts are retained for that incarnation.
     retained_from: Option<u64>,
-    /// The send-log offset at which the latest session with a `hello` began. Until a restarted peer
-    /// answers with `from`, `retained_from` can be lower, on behalf of its previous incarnation.
+    /// The send-log offset at which the latest session with a `hello` began. Until the peer answers
+    /// with `from`, `retained_from` can be lower.
     began: u64,
     /// The messages for this peer alone, if sessions resume.
     direct: DirectLog,

@@ -250,7 +250,8 @@ impl Mesh {
                         self.send_disk_version(out);
                     }
                 }
-                self.accept_hello(out, conn, peer, hello)
+                self.accept_hello(out, conn, peer, hello);
+                Ok(())
             }
             _ if link.peer().is_none() => Err(CloseReason::NoIdentity),
             Line::From(at) if link.resumes == Resumes::Yes => {

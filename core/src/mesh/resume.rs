@@ -9,15 +9,15 @@
 //! continue. If the sender has already discarded the broadcasts at the receiver's position, it
 //! continues from a later position, and the difference tells the receiver how many were lost.
 //!
-//! A receiver switches to a peer's new incarnation when its `from` arrives, and not on its `hello`,
-//! which may be read late. A sender holds broadcasts back until the peer's second line shows
-//! whether the peer resumes, or at most for [`HELLO_TIMEOUT`](crate::config::HELLO_TIMEOUT) or
-//! `LATE_HELLO_TIMEOUT` if the peer has not resumed before.
+//! A `hello` may be read late, from a link that its sender has long given up. So a server switches
+//! to a peer's new incarnation, and frees the broadcasts that it will not resend, only when the
+//! peer's `from` arrives. A sender holds broadcasts back until the peer's second line shows whether
+//! the peer resumes.
 //!
 //! Messages to one peer [count like broadcasts](crate::direct).
 
 use super::{Mesh, Report};
-use crate::config::{HELLO_TIMEOUT, LATE_HELLO_TIMEOUT};
+use crate::config::HELLO_TIMEOUT;
 use crate::event::{CloseReason, NodeEvent};
 use crate::link::{Resumes, Role, Stream};
 use crate::outputs::Outputs;
@@ -183,49 +183,36 @@ impl Mesh {
         conn: Conn,
         peer: u32,
         hello: &Hello<'_>,
-    ) -> Result<(), CloseReason> {
+    ) {
         self.adopt_peer_limits(conn, peer, Some(hello));
         if !(self.resumes && hello.resumes) {
-            self.continue_without_hello(out, conn, peer);
-            return Ok(());
+            return self.continue_without_hello(out, conn, peer);
         }
         let oldest = self.log.start();
         let known = &mut self.peers[peer as usize];
         known.sends_hello = true;
-        let kept = known
-            .retained_from
-            .filter(|_| known.incarnation != hello.incarnation);
         let Some(link) = self.links[conn.slot()].as_mut() else {
-            return Ok(());
+            return;
         };
         link.incarnation = hello.incarnation;
         link.resumes = Resumes::Yes;
         link.expected_prefix = wire::prefix(self.word, peer);
-        let began = link.began;
-        let Position { count, offset } = link.start;
+        if link.stream == Stream::Running {
+            return;
+        }
         let is_retained = |at: &Position| {
             let in_log = known.direct.log_offset(at.offset);
-            at.offset <= offset && in_log.is_some_and(|at| (oldest..=began).contains(&at))
+            at.offset <= link.start.offset
+                && in_log.is_some_and(|at| (oldest..=link.began).contains(&at))
         };
         let resume_at = hello
             .resume_at
             .filter(|(of, at)| *of == self.incarnation && is_retained(at));
-        match (link.stream, resume_at) {
-            (Stream::Waiting { .. }, resume_at) => {
-                let at = resume_at.map_or(Position { count, offset }, |(_, at)| at);
-                let from = self.begin_stream(out, conn, peer, at);
-                // Broadcasts that the previous incarnation (one run of a server) lacks are retained
-                // until the new one has answered.
-                self.retain_from(peer, Some(kept.unwrap_or(from).min(from)));
-                self.peers[peer as usize].began = from;
-                self.trim();
-            }
-            // Messages were sent before the `hello`, from a later offset than the peer needs: start
-            // over.
-            (_, Some((_, at))) if at.offset < offset => return Err(CloseReason::NoGreeting),
-            (_, _) => {}
-        }
-        Ok(())
+        let at = resume_at.map_or(link.start, |(_, at)| at);
+        let kept = known.retained_from;
+        let from = self.begin_stream(out, conn, peer, at);
+        self.retain_from(peer, Some(kept.unwrap_or(from).min(from)));
+        self.peers[peer as usize].began = from;
     }
 
     /// Continues a session whose peer sends no `hello`, or one that does not support resuming.
@@ -253,19 +240,17 @@ impl Mesh {
     /// Returns the initial state of a new session's broadcast stream.
     ///
     /// Without session resumption, broadcasts flow at once. Otherwise they wait for the peer's
-    /// second line, for at most [`HELLO_TIMEOUT`], or [`LATE_HELLO_TIMEOUT`] if some may need
-    /// resending. There is no timeout for a peer that sent a `hello` before, because it will send
-    /// one again.
+    /// second line, for at most [`HELLO_TIMEOUT`]. There is no timeout for a peer that sent a
+    /// `hello` before, because it will send one again, or if only its `hello` can say which
+    /// broadcasts to resend.
     pub(super) fn initial_stream(&self, out: &mut Outputs, peer: u32) -> Stream {
         if !self.resumes {
             return Stream::Running;
         }
         let known = &self.peers[peer as usize];
         let has_retained = known.retained_from.is_some_and(|at| at < self.log.end());
-        let until = if known.sends_hello {
+        let until = if known.sends_hello || has_retained {
             Instant::from_micros(u64::MAX)
-        } else if has_retained {
-            out.now + self.times.patience(LATE_HELLO_TIMEOUT)
         } else {
             out.now + self.times.patience(HELLO_TIMEOUT)
         };
@@ -352,12 +337,14 @@ impl Mesh {
         // trip.
         link.round_trip.get_or_insert(out.now.since(link.since));
         link.received = at;
-        link.has_from = true;
+        let is_first = !core::mem::replace(&mut link.has_from, true);
         link.acknowledged = at.offset;
         link.ack_at = at.offset + link.ack_every;
         if is_new {
             known.incarnation = link.incarnation;
             known.received = None;
+        }
+        if is_first {
             // More than the lag limit may have been broadcast since the session began.
             let from = link.began.max(self.log.start());
             self.retain_from(peer, Some(from));

@@ -206,6 +206,25 @@ fn late_link_of_an_earlier_incarnation_loses_nothing() {
     );
 }
 
+/// Its `hello` reports less than the peer has acknowledged since, or nothing at all.
+#[test]
+fn late_link_of_the_same_incarnation_loses_nothing() {
+    for outdated in ["=70.0.0", ""] {
+        let mut s = server();
+        let m = s.client();
+        let conn = peer(&mut s, "");
+        s.bytes(m, b"broadcast a\n");
+        read(&mut s, conn);
+        s.bytes(conn, b"from 0 0\nack 8\n");
+        s.disconnect(conn, Disconnect::Finished);
+        s.bytes(m, b"broadcast b\n");
+        let late = peer(&mut s, outdated);
+        s.disconnect(late, Disconnect::Broken);
+        let conn = peer(&mut s, "=70.1.8");
+        assert!(read(&mut s, conn).ends_with("\nfrom 1 8\nmsg 0 b\n"));
+    }
+}
+
 #[test]
 fn broadcasts_from_an_earlier_position_close_the_link() {
     for from in ["from 1 17", "from 2 16", "from 0 0"] {
@@ -352,7 +371,7 @@ fn late_hello_loses_nothing() {
     // retained, the server waits.
     let conn = s.accept(LINKS);
     s.bytes(conn, b"ping 2\n");
-    s.advance(HELLO_TIMEOUT + ms(100));
+    s.advance(HEARTBEAT - us(1));
     assert_eq!(read(&mut s, conn), HELLO_ZERO);
     s.bytes(conn, b"hello msg 1 4 90 resume=70.1.8\n");
     assert_eq!(read(&mut s, conn), "from 1 8\nmsg 0 b\n");

@@ -210,8 +210,6 @@ impl Judge {
                     && self.members.recently_disagreed(who.host, other.host, now);
                 self.damaged || disputed || resized
             }
-            // A damaged line joined others with the `hello`, which then came too late to resume.
-            CloseReason::NoGreeting => self.damaged,
             _ => false,
         };
         if right {
