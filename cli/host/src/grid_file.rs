@@ -584,7 +584,8 @@ impl Source<'_> {
         if !self.checks_each {
             return Ok(values);
         }
-        let given = values.iter().map(|value| format!("--{option}={value}"));
+        let name = option_name(option);
+        let given = values.iter().map(|value| format!("--{name}={value}"));
         let line = ["serve", "0", "1", "10000"].map(str::to_owned).into_iter();
         match self.command.clone().try_get_matches_from(line.chain(given)) {
             Ok(_) => Ok(values),

@@ -266,6 +266,12 @@ fn only_a_file_may_have_the_former_name_of_an_option() {
             let refused = value(&format!("--{former} {common}"));
             assert_eq!(refused, Err(ErrorKind::UnknownArgument));
         }
+        // With several routes or a mistake, each value is checked alone.
+        let top = format!("name = 'a'\n{former} = '{common}'");
+        let routed = format!("{top}\n{server}\nroute = {{ 1 = 'a.b:1', 2 = 'a.b:2' }}");
+        assert!(GridFile::parse("grid.toml", &routed).unwrap().sets(0, name));
+        let mistaken = error_of(&format!("{top}\ntimes = 'soon'\n{server}"));
+        assert!(mistaken.starts_with("grid.toml:3: times"), "{mistaken}");
         let both = format!("name = 'a'\n{name} = '{own}'\n{former} = '{own}'\n{server}");
         let expected = format!("grid.toml:3: `{former}` is the former name of `{name}`");
         assert_eq!(error_of(&both), expected + ": expected only one of them");
