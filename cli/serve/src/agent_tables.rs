@@ -168,8 +168,8 @@ impl AgentTables {
             types: types.to_vec(),
             agents: self.agents.clone(),
             zones: self.zones.clone(),
-            own_zone: String::new(),
             has_table: true,
+            ..Composition::default()
         };
         for server in &self.removed {
             composition.remove_server(*server);

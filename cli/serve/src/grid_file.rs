@@ -89,7 +89,10 @@ impl GridFile {
         let hint = "`grid types` lists the types that this program has, docs/services/agents.md in \
                     Chatroom's source describes all settings";
         let composition = self.agents.compose(self.host.path(), types);
-        composition.map_err(|mistakes| Failure::usage(mistakes, hint))
+        Ok(Composition {
+            auto_creates_types: self.auto_creates_types(),
+            ..composition.map_err(|mistakes| Failure::usage(mistakes, hint))?
+        })
     }
 
     /// Applies the limits of `grid apply` to the entity types and the shards. A grid that already

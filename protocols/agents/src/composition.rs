@@ -39,6 +39,8 @@ pub struct Composition {
     /// first version of the replicated [`Table`](crate::Table), and a server with a disk runs no
     /// agent until that version is committed.
     pub has_table: bool,
+    /// Whether an application may add entity types to the table that `agents` does not list.
+    pub auto_creates_types: bool,
 }
 
 /// The configuration of one agent.

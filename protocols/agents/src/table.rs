@@ -337,14 +337,18 @@ impl Table {
         staying.chain(&self.goal).filter(|spec| spec.name != TABLE)
     }
 
-    /// Returns whether a file with these agents is outdated. An application may add entity types
-    /// that the file does not list, and a file without agents leaves all of them to it.
-    pub(crate) fn differs_from(&self, listed: &[AgentSpec]) -> bool {
-        let listed: BTreeMap<_, _> = listed.iter().map(|spec| (&spec.name, spec)).collect();
-        let belongs_in_file =
-            |spec: &&AgentSpec| !spec.is_entity_type() || listed.contains_key(&spec.name);
-        let wanted = self.wanted().filter(belongs_in_file);
-        !listed.is_empty() && listed != wanted.map(|spec| (&spec.name, spec)).collect()
+    /// Returns whether applying a file would change the agents. A file without agents leaves them
+    /// to the application.
+    pub(crate) fn differs_from(&self, file: &Composition) -> bool {
+        let is_listed = |spec: &AgentSpec| file.agents.iter().any(|own| own.name == spec.name);
+        let is_added =
+            |spec: &&AgentSpec| file.auto_creates_types && spec.is_entity_type() && !is_listed(spec);
+        let mut goal = file.clone();
+        goal.agents.extend(self.wanted().filter(is_added).cloned());
+        let goal = goal.with_implicit_routes();
+        let wanted: BTreeMap<_, _> = self.wanted().map(|spec| (&spec.name, spec)).collect();
+        !file.agents.is_empty()
+            && wanted != goal.agents.iter().map(|spec| (&spec.name, spec)).collect()
     }
 
     /// Returns the groups that must complete the current stage before the reconfiguration can
@@ -409,21 +413,30 @@ mod tests {
     fn a_file_need_not_list_the_types_that_an_application_added() {
         let store = || AgentSpec::new("store", "kv");
         let cart = || AgentSpec::entity_type("Cart");
-        let composition = Composition {
-            agents: [store(), cart()].into(),
-            ..Composition::default()
+        let order = || AgentSpec::entity_type("Order");
+        let file = |agents: &[AgentSpec], auto_creates_types| {
+            let file = Composition {
+                types: [crate::entity_type()].into(),
+                agents: agents.into(),
+                auto_creates_types,
+                ..Composition::default()
+            };
+            file.with_implicit_routes()
         };
-        let table = Table::of(&composition, 3);
-        assert!(!table.differs_from(&[]));
-        assert!(!table.differs_from(&[store()]));
-        assert!(!table.differs_from(&[cart(), store()]));
-
+        let table = Table::of(&file(&[store(), cart(), order()], false), 3);
         let sharded = AgentSpec {
             shards: Some(7),
             ..cart()
         };
-        assert!(table.differs_from(&[cart()]));
-        assert!(table.differs_from(&[store(), sharded]));
-        assert!(table.differs_from(&[store(), AgentSpec::entity_type("Order")]));
+        for adds in [false, true] {
+            let differs = |agents: &[AgentSpec]| table.differs_from(&file(agents, adds));
+            assert!(!differs(&[]));
+            assert!(!differs(&[order(), cart(), store()]));
+            assert_eq!(differs(&[store()]), !adds);
+            assert_eq!(differs(&[store(), cart()]), !adds);
+            assert!(differs(&[cart(), order()]));
+            assert!(differs(&[store(), sharded.clone()]));
+            assert!(differs(&[store(), AgentSpec::entity_type("Invoice")]));
+        }
     }
 }

@@ -42,7 +42,7 @@ impl Agents {
                     "the stored table of agents can't be read: start the program that wrote it";
                 return self.refusal.refuse(why);
             };
-            if table.differs_from(&self.setup.file.agents) {
+            if table.differs_from(&self.setup.file) {
                 cx.emit(AgentsEvent::Outdated);
             }
             self.set_table(cx, table);
