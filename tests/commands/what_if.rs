@@ -138,6 +138,17 @@ fn recorded_tokens_and_leases_are_valid_in_the_replay() {
 }
 
 #[test]
+fn clients_of_entities_are_left_out() {
+    let folder = folder();
+    let mut server = record_doors_and_store(&folder, host());
+    server.master().ask("lock front 600000");
+    let types = shop(&folder, "entity types --grid ids.toml").output();
+    assert!(types.unwrap().status.success());
+    server.end(Signal::TERM);
+    assert_eq!(replay(&folder), "without faults: 0 of 1 replies differ\n");
+}
+
+#[test]
 fn requests_in_sessions_and_frames_are_replayed_once() {
     let folder = folder();
     let host = host();

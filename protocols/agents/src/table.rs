@@ -341,8 +341,9 @@ impl Table {
     /// to the application.
     pub(crate) fn differs_from(&self, file: &Composition) -> bool {
         let is_listed = |spec: &AgentSpec| file.agents.iter().any(|own| own.name == spec.name);
-        let is_added =
-            |spec: &&AgentSpec| file.auto_creates_types && spec.is_entity_type() && !is_listed(spec);
+        let is_added = |spec: &&AgentSpec| {
+            file.auto_creates_types && spec.is_entity_type() && !is_listed(spec)
+        };
         let mut goal = file.clone();
         goal.agents.extend(self.wanted().filter(is_added).cloned());
         let goal = goal.with_implicit_routes();

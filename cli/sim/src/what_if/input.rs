@@ -5,6 +5,7 @@ use super::syntax::{self, Splitter};
 use chatroom_agents::Composition;
 use chatroom_agents::reasons::UNKNOWN_AGENT;
 use chatroom_core::MASTERS;
+use chatroom_entity_protocol::GREETING;
 use chatroom_host::failure::Failure;
 use chatroom_host::output::print_error;
 use chatroom_host::parts::has_agents;
@@ -108,6 +109,9 @@ struct Connection {
     /// `None` until the client has sent its first bytes.
     is_framed: Option<bool>,
     has_codes: bool,
+    /// Whether the client has switched to the protocol of entities, whose calls only the
+    /// application can answer.
+    calls_entities: bool,
     agent: Option<String>,
     dialogue: Dialogue,
 }
@@ -121,6 +125,7 @@ struct Input<'a> {
     ends: Vec<usize>,
     clocks: Clocks,
     connections: usize,
+    has_entity_clients: bool,
     bytes: usize,
     /// The recording of each server's incarnation (one run of its process), and whether it began
     /// with stored state.
@@ -193,6 +198,9 @@ pub(super) fn read(files: &[PathBuf], agents: &Composition) -> Result<Vec<Reques
         };
         print_error(format!("warning: {warning}\n").as_bytes());
     }
+    if input.has_entity_clients {
+        print_error(b"warning: calls to entities are left out, since they need the application\n");
+    }
     let mut requests = input.requests;
     let corrections = input.clocks.corrections(input.ends.len());
     for (index, request) in requests.iter_mut().enumerate() {
@@ -256,6 +264,9 @@ impl<'a> Input<'a> {
                 let at = zero.saturating_add(now.as_micros());
                 let is_received = matches!(call, Call::Bytes(..));
                 if let Some(client) = clients.get_mut(&conn) {
+                    if client.calls_entities {
+                        continue;
+                    }
                     self.bytes += bytes.len();
                     if is_received {
                         self.handle_sent(client, (at, config.id), bytes)
@@ -284,6 +295,11 @@ impl<'a> Input<'a> {
         for line in client.sent.split(bytes, is_framed) {
             let is_store = self.stores.contains(&client.agent.as_deref());
             let (id, line) = syntax::split_session(line.trim_ascii(), is_store);
+            if line == GREETING {
+                client.calls_entities = true;
+                self.has_entity_clients = true;
+                return;
+            }
             let is_for_server = ["codes", "status"].contains(&line)
                 || line.starts_with("@grid ")
                 || is_store && (line == "session" || line.starts_with("backup"));
