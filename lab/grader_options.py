@@ -171,7 +171,7 @@ def arguments(argv):
                               " given several times")
     marking.add_argument("--share", action="append", default=[], metavar="PATH", type=shared_path,
                          help="a file or folder that submissions may read, besides the system, toolchains and package"
-                              " caches; may be given several times")
+                              " caches, and without namespaces also change; may be given several times")
     marking.add_argument("--share-env", action="append", default=[], metavar="NAME",
                          help="a variable that submissions get although it looks like a credential; may be given"
                               " several times")

@@ -14,7 +14,7 @@ pub(crate) struct Bounds {
     /// How many bytes of replies to one server may be unacknowledged, and how many the entries of
     /// one log slot may cause.
     pub(crate) replies: usize,
-    /// How long a server waits at most for the reply to a client's request.
+    /// How long a server whose disk is not slow waits for the reply to a client's request.
     pub(crate) request_timeout: Duration,
 }
 

@@ -11,7 +11,7 @@ use chatroom_sim::names::Host;
 use chatroom_sim::plan::{Change, CrashMode, Direction};
 use chatroom_sim::random::Choice;
 
-/// For how long clients send requests. A request times out after 32 s at most.
+/// For how long clients send requests. A request times out after 32 s, unless disks are slow.
 const DURATION: u64 = 40_000 * MS;
 /// The agent that the operator adds.
 const ADDED: &str = "added";
