@@ -191,8 +191,6 @@ STEPS = [
          f"{PYTHON} -m pip --python target/schemathesis install --quiet --no-compile --group openapi; "
          f"{PROGRAM} target/schemathesis/bin/python -m unittest -v tests/entities/test_openapi.py",
          needs="build python"),
-    Step("people", RELEASE, MAIN, "tests/load/people.py 30",
-         needs="build", packages=f"irssi weechat-headless weechat-plugins tmux {BROWSER}"),
 
     # All tests in Rust, with new cases, the slow ones and mixed versions.
     Step("all-tests", RELEASE, MAIN, f"REQUIRE_RELEASES=1 {PROGRAM} python3 tests/run.py --all --rust",
@@ -276,6 +274,9 @@ STEPS = [
     Step("crowd", RELEASE, ALONE,
          "python3 tests/load/crowd.py kv; python3 tests/load/crowd.py --tls --runtime smol agent chat",
          needs="build"),
+    # It bounds the time in which clients recover from a crash.
+    Step("people", RELEASE, ALONE, "tests/load/people.py 30",
+         needs="build", packages=f"irssi weechat-headless weechat-plugins tmux {BROWSER}"),
     # The grader does not judge a late reply on a busy machine, so planted bugs would be missed there.
     Step("marking", RELEASE, ALONE,
          "tests/lab/marking.py right --seeds 5 --graders 4 --jobs 10; tests/lab/marking.py pinned --graders 8; "
