@@ -145,6 +145,8 @@ fn resumed_session_sends_all_missing_broadcasts() {
     );
     s.bytes(m, b"broadcast e\n");
     assert_eq!(read(&mut s, conn), "msg 0 e\n");
+    assert_eq!(s.server.gauges().lag_bytes, 5 * 8);
+    s.bytes(conn, b"from 0 0\n");
     assert_eq!(s.server.gauges().lag_bytes, 4 * 8);
 }
 
