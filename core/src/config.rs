@@ -87,6 +87,9 @@ pub const PLACE_TIMEOUT: Duration = Duration::from_millis(500);
 /// `hello`, and its next line may be a whole heartbeat later, hence this timeout.
 /// [`Times::patience`] scales it with the suspicion timeout.
 pub const HELLO_TIMEOUT: Duration = Duration::from_millis(50);
+/// Replaces [`HELLO_TIMEOUT`] when this server holds unacknowledged broadcasts for the peer.
+/// Waiting longer pays off then, because only the peer's `hello` says which ones to resend.
+pub(crate) const LATE_HELLO_TIMEOUT: Duration = Duration::from_millis(200);
 /// How many bytes of a peer's broadcasts trigger an acknowledgement ahead of the next heartbeat. An
 /// eighth of [`Limits::lag`] is used if that is less.
 ///

@@ -17,7 +17,7 @@
 //! Messages to one peer [count like broadcasts](crate::direct).
 
 use super::{Mesh, Report};
-use crate::config::HELLO_TIMEOUT;
+use crate::config::{HELLO_TIMEOUT, LATE_HELLO_TIMEOUT};
 use crate::event::{CloseReason, NodeEvent};
 use crate::link::{Resumes, Role, Stream};
 use crate::outputs::Outputs;
@@ -240,17 +240,19 @@ impl Mesh {
     /// Returns the initial state of a new session's broadcast stream.
     ///
     /// Without session resumption, broadcasts flow at once. Otherwise they wait for the peer's
-    /// second line, for at most [`HELLO_TIMEOUT`]. There is no timeout for a peer that sent a
-    /// `hello` before, because it will send one again, or if only its `hello` can say which
-    /// broadcasts to resend.
+    /// second line, for at most [`HELLO_TIMEOUT`], or [`LATE_HELLO_TIMEOUT`] if some may need
+    /// resending. There is no timeout for a peer that sent a `hello` before, because it will send
+    /// one again.
     pub(super) fn initial_stream(&self, out: &mut Outputs, peer: u32) -> Stream {
         if !self.resumes {
             return Stream::Running;
         }
         let known = &self.peers[peer as usize];
         let has_retained = known.retained_from.is_some_and(|at| at < self.log.end());
-        let until = if known.sends_hello || has_retained {
+        let until = if known.sends_hello {
             Instant::from_micros(u64::MAX)
+        } else if has_retained {
+            out.now + self.times.patience(LATE_HELLO_TIMEOUT)
         } else {
             out.now + self.times.patience(HELLO_TIMEOUT)
         };
@@ -283,18 +285,18 @@ impl Mesh {
         from
     }
 
-    /// Starts to send broadcasts to peers that sent no second line in time. The broadcasts are
-    /// still retained, because the `hello` may be late.
+    /// Starts to send broadcasts to peers that sent no second line in time, unless a `hello` has
+    /// begun to arrive. The broadcasts are still retained, because the `hello` may be late.
     pub(super) fn handle_hello_timeout(&mut self, out: &mut Outputs) {
         for slot in self.link_slots.clone() {
             if let Some(link) = &self.links[slot]
                 && let Some(peer) = link.peer()
                 && let Stream::Waiting { until } = link.stream
             {
-                if until <= out.now {
-                    self.begin_stream(out, link.conn, peer, link.start);
-                } else {
+                if until > out.now {
                     out.timers.set_at_latest(Timer::Hello, until);
+                } else if link.framer.begin(&[], 1) != b"h" {
+                    self.begin_stream(out, link.conn, peer, link.start);
                 }
             }
         }

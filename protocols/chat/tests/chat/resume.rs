@@ -373,9 +373,12 @@ fn late_hello_loses_nothing() {
     // retained, the server waits.
     let conn = s.accept(LINKS);
     s.bytes(conn, b"ping 2\n");
-    s.advance(HEARTBEAT - us(1));
+    s.advance(HELLO_TIMEOUT + ms(100));
+    // Once the `hello` has begun, the server waits for the rest.
+    s.bytes(conn, b"hel");
+    s.advance(ms(250));
     assert_eq!(read(&mut s, conn), HELLO_ZERO);
-    s.bytes(conn, b"hello msg 1 4 90 resume=70.1.8\n");
+    s.bytes(conn, b"lo msg 1 4 90 resume=70.1.8\n");
     assert_eq!(read(&mut s, conn), "from 1 8\nmsg 0 b\n");
 }
 
