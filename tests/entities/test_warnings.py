@@ -180,7 +180,9 @@ class Warnings(unittest.TestCase):
             app.chatroom("entity", "call", "Shelf", "all", "fill", f'{{"row": {row}}}').check_returncode()
         app.chatroom("backup", self.folder / "app.backup").check_returncode()
         app.stop()
-        self.expect(["large-entity:Shelf", "handler-never-succeeds:Shelf.fill"], shelf, "--from=app.backup", seeds=1)
+        # No workload fills the shelf, and hundreds of further seeds would try to reach that handler.
+        tested = shelf + 'chatroom.testing.accept("handler-never-succeeds:Shelf.fill")'
+        self.expect(["large-entity:Shelf"], tested, "--from=app.backup", seeds=1)
 
     def test_an_acceptance_is_for_one_subject_and_a_useless_one_is_reported(self) -> None:
         new = LAMP.replace("uses", "hours")
