@@ -1521,7 +1521,7 @@ fn command_executed_after_an_http_request_is_reported() {
                     NodeEvent::Protocol(ChatEvent::Delivered { sender, conn, text }),
                 )
             }) as fn(Forward<'_>) -> CheckResult,
-            OWN,
+            NO_CREATION,
             "server 0.0 reported a broadcast of \"posted\", which no master had requested",
         ),
         (

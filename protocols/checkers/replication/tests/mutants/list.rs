@@ -142,7 +142,7 @@ pub(crate) fn mutants() -> Vec<Mutant> {
             "own messages are logged twice",
             Alteration::LogsOwnTwice,
             Crash,
-            OWN,
+            NO_DUPLICATION,
         ),
         altered(
             "a session stalls while another peer is dead",

@@ -7,7 +7,8 @@
 use super::client::{ClientState, PendingRequest, Request, WatchEvent, is_refusal};
 use super::sessions::{MAX_HEARTBEAT, shown};
 use super::{
-    BOUNDS, Chat, CheckResult, EMPTY_START, Judge, OWN, REPLIES, SETTLED, cases, past, violated,
+    BOUNDS, Chat, CheckResult, EMPTY_START, Judge, NO_CREATION, NO_DUPLICATION, OWN, REPLIES,
+    SETTLED, cases, past, violated,
 };
 use chatroom_chat::HISTORY;
 use chatroom_core::{CloseReason, MASTERS};
@@ -239,11 +240,17 @@ impl Judge {
                 misattributed.swap_remove(index);
                 return Ok(());
             }
+            let mut earlier = self.state(who).broadcasts.iter();
+            let property = if earlier.any(|broadcast| *broadcast.text == *text) {
+                NO_DUPLICATION
+            } else {
+                NO_CREATION
+            };
             let text = format!(
                 "server {who} reported a broadcast of {}, which no master had requested",
                 shown(text)
             );
-            return violated(OWN, text, &[step]);
+            return violated(property, text, &[step]);
         };
         if found.len() > 1 {
             for (link, _) in &found {
