@@ -15,7 +15,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-/// The note of a saved plan that has the options with which it failed.
+/// The note of a saved plan that has the options with which it ran.
 const OPTIONS: &str = "options";
 
 /// Where plans of failing runs are saved.
@@ -93,13 +93,7 @@ pub(crate) fn report_violation(
     announce_shrinking(seed, &violation);
     let replay = replay(program, subject);
     let mut failed = FailedRun::of_violation(subject, seed, profile, violation, &replay);
-    let options = subject.options();
-    if !options.is_empty() && !options.contains(char::is_control) {
-        failed
-            .plan
-            .notes
-            .insert(OPTIONS.into(), options.trim().into());
-    }
+    note_options(subject, &mut failed.plan);
     failed
         .save(folder)
         .map_err(|error| write_error(folder, &error))?;
@@ -114,10 +108,19 @@ pub(crate) fn report_violation(
         Ok(None) => {}
         Err(error) => print_error(format!("warning: cannot save the view: {error}\n").as_bytes()),
     }
+    let options = subject.options();
     print_line(format_args!(
         "full plan: {program} run{options} --seed {seed} --profile {profile} --output FILE"
     ))?;
     Ok(ExitCode::FAILURE)
+}
+
+/// Records the subject's options in a plan, so that a replay without them can say so.
+pub(crate) fn note_options(subject: &dyn AnySubject, plan: &mut Plan) {
+    let options = subject.options();
+    if !options.is_empty() && !options.contains(char::is_control) {
+        plan.notes.insert(OPTIONS.into(), options.trim().into());
+    }
 }
 
 /// Returns a remark if a plan was saved for options or injected bugs that are not in effect.
@@ -127,7 +130,7 @@ pub(crate) fn inactive_options(subject: &dyn AnySubject, plan: &Plan) -> Option<
     if let Some(saved) = plan.notes.get(OPTIONS) {
         let is_same = saved.split([' ', '=']).all(is_active);
         return (!is_same)
-            .then(|| format!("this plan failed with `{saved}`, which is not in effect"));
+            .then(|| format!("this plan was saved with `{saved}`, which is not in effect"));
     }
     // This note lists pairs of a bug and the property that it violates.
     let found = plan.notes.get("finds")?.split(',');

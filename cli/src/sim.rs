@@ -6,7 +6,9 @@
 //! with further commands can use them individually.
 
 pub use crate::failures::{Failures, report_failure, write_error};
-use crate::failures::{inactive_options, print_failure, replay, report_violation, shrink_further};
+use crate::failures::{
+    inactive_options, note_options, print_failure, replay, report_violation, shrink_further,
+};
 use crate::output_format::OutputFormat;
 pub use crate::sweep::range;
 use crate::sweep::{Merge, SweepSeeds};
@@ -197,8 +199,9 @@ impl Run {
     ) -> Result<ExitCode, Failure> {
         let profile = self.profile.of(subject);
         if let Some(path) = &self.output {
-            fs::write(path, subject.plan(self.seed, profile).to_string())
-                .map_err(|error| write_error(path, &error))?;
+            let mut plan = subject.plan(self.seed, profile);
+            note_options(subject, &mut plan);
+            fs::write(path, plan.to_string()).map_err(|error| write_error(path, &error))?;
         }
         let checked = run_seed(subject, self.seed, profile);
         if let Some(violation) = checked.verdict.violation {

@@ -452,6 +452,20 @@ fn a_lab_script_can_be_drawn_and_saved() {
 }
 
 #[test]
+fn the_plan_of_a_seed_names_its_options() {
+    let saved = concat!(env!("CARGO_TARGET_TMPDIR"), "/with-options.plan");
+    let option = "--skip-check wire-format";
+    let ran = run(&format!("sim run {option} --seed 0 --output {saved}"));
+    assert!(ran.status.success(), "{ran:?}");
+    let remark = format!("`{option}`, which is not in effect");
+    for (given, is_missed) in [("", true), (option, false)] {
+        let replayed = run(&format!("sim replay {saved} {given}"));
+        assert!(replayed.status.success(), "{replayed:?}");
+        assert_eq!(text(&replayed.stderr).contains(&remark), is_missed);
+    }
+}
+
+#[test]
 fn a_plan_names_its_protocol() {
     const PLAN: &str = "docs/plans/commit/split.plan";
     let replayed = run(&format!("sim replay {PLAN}"));
