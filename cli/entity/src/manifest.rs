@@ -4,6 +4,7 @@
 //! schedules should not have to build. This module therefore writes plain JSON, and a test reads it
 //! into those types.
 
+mod indexed;
 #[cfg(feature = "schemars")]
 pub(crate) mod schemas;
 
@@ -18,7 +19,7 @@ pub(crate) fn describe<E: Entity>() -> Result<Value> {
     let generated = defaults::generated::<E>()?;
     let index = |&Index { field, collation }| {
         let value = default.get(field).map(Json::to_value).unwrap_or_default();
-        let schema = field_schema::<E>(field, &value);
+        let schema = indexed::schema::<E>(field, &value);
         // Workers that declared different defaults would have the index built again and again.
         let value = (!generated.iter().any(|name| name == field)).then_some(value);
         json!({ "field": field, "collation": collation.name(), "default": value, "schema": schema })
@@ -41,31 +42,6 @@ pub(crate) fn describe<E: Entity>() -> Result<Value> {
         "maps": maps.keys().collect::<Vec<_>>(),
         "handlers": public_handlers::<E>().into_iter().map(handler).collect::<Map<_, _>>(),
     }))
-}
-
-/// Tells the gateway whether `?field=5` means a number or a string. The default shows that, unless
-/// it is null; then this tries which values the field takes.
-fn field_schema<E: Entity>(field: &str, default: &Value) -> Value {
-    let takes = |value: &Value| {
-        let state = [(field.to_owned(), Json::Scalar(value.clone()))].into();
-        state::read::<E>(&state, None).is_ok()
-    };
-    let examples = [json!(true), json!(0.5), json!(1)];
-    let example = if default.is_null() && !takes(&json!("1")) {
-        examples.iter().find(|example| takes(example))
-    } else {
-        Some(default)
-    };
-    let name = match example {
-        Some(Value::Bool(_)) => "boolean",
-        Some(Value::Number(number)) if number.is_f64() => "number",
-        Some(Value::Number(_)) => "integer",
-        _ => "string",
-    };
-    if takes(&Value::Null) {
-        return json!({ "type": [name, "null"] });
-    }
-    json!({ "type": name })
 }
 
 pub(crate) fn of(registry: &Registry) -> Result<Value> {

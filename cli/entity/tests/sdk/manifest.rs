@@ -5,10 +5,11 @@ use crate::fixture::{Worker, assert_contains, rerun};
 use crate::tasks::Game;
 use chatroom_entity::{App, Context, Entity, Index, LazyMap, Map, Reply, Request, Result, Value};
 use chatroom_entity::{json, reply};
-use chatroom_manifest::Manifest;
+use chatroom_manifest::{Kind, Manifest};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::env;
+use uuid::Uuid;
 
 #[derive(Default, Serialize, Deserialize)]
 struct Order<const INDEXES_A_MAP: bool = false> {
@@ -114,6 +115,95 @@ fn types_are_described() {
     );
     assert!(manifest.tasks.is_empty() && !manifest.authorizes);
     worker.finish();
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Ticket {
+    id: Uuid,
+    parent: Option<Uuid>,
+    #[serde(with = "uuid::serde::simple")]
+    token: Uuid,
+    note: Option<String>,
+    status: Status,
+    earlier: Earlier,
+    channel: Channel,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Status {
+    #[default]
+    #[serde(alias = "new")]
+    Open,
+    Paid,
+    Refunded(u32),
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Earlier(Option<Status>);
+
+#[derive(Default, Serialize, Deserialize)]
+enum Channel {
+    Web,
+    #[default]
+    #[serde(other)]
+    Unknown,
+}
+
+impl Entity for Ticket {
+    const NAME: &str = "Ticket";
+    const INDEXES: &[Index] = &[
+        Index::plain("id"),
+        Index::plain("parent"),
+        Index::plain("token"),
+        Index::plain("note"),
+        Index::plain("status"),
+        Index::plain("earlier"),
+        Index::plain("channel"),
+    ];
+    type Call = Call;
+
+    fn handle(&mut self, _: &mut Context<Self>, _: Call) -> Result<Reply> {
+        reply(())
+    }
+}
+
+#[test]
+fn a_condition_on_a_uuid_or_an_enum_is_read_as_one() {
+    if env::var_os("CHATROOM_WORKER").is_some() {
+        App::new().entity::<Ticket>().run();
+    }
+    let test = "manifest::a_condition_on_a_uuid_or_an_enum_is_read_as_one";
+    let mut worker = Worker::spawn(test, "serve");
+    let manifest = Manifest::parse(&worker.receive()["manifest|".len()..]).unwrap();
+    assert_eq!(worker.receive(), "hello|1|Ticket");
+    worker.finish();
+
+    let id = Uuid::max().to_string();
+    let upper = id.to_uppercase();
+    let statuses = "one of new, open, paid";
+    for (field, text, expected) in [
+        ("id", &*upper, Ok(&*id)),
+        ("parent", &upper, Ok(&id)),
+        ("id", "5", Err("a UUID with hyphens")),
+        ("token", "ab", Ok("ab")),
+        ("note", &upper, Ok(&upper)),
+        ("status", "paid", Ok("paid")),
+        // States that were stored before a rename have the alias.
+        ("status", "new", Ok("new")),
+        ("status", "Paid", Err(statuses)),
+        ("earlier", "refunded", Err(statuses)),
+        ("channel", "Fax", Ok("Fax")),
+    ] {
+        let mut indexes = manifest.types["Ticket"].indexes.iter();
+        let index = indexes.find(|index| index.field == field).unwrap();
+        let expected = expected.map(|stored| json!(stored).to_string());
+        assert_eq!(
+            Kind::of(index, &manifest).read(text),
+            expected.map_err(String::from),
+            "{field}={text}"
+        );
+    }
 }
 
 #[test]
