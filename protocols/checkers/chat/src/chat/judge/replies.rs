@@ -241,13 +241,13 @@ impl Judge {
                 return Ok(());
             }
             let mut earlier = self.state(who).broadcasts.iter();
-            let property = if earlier.any(|broadcast| *broadcast.text == *text) {
-                NO_DUPLICATION
+            let (property, fault) = if earlier.any(|broadcast| *broadcast.text == *text) {
+                (NO_DUPLICATION, "masters had requested fewer times")
             } else {
-                NO_CREATION
+                (NO_CREATION, "no master had requested")
             };
             let text = format!(
-                "server {who} reported a broadcast of {}, which no master had requested",
+                "server {who} reported a broadcast of {}, which {fault}",
                 shown(text)
             );
             return violated(property, text, &[step]);
