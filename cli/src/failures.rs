@@ -118,6 +118,7 @@ pub(crate) fn report_violation(
 /// Records the subject's options in a plan, so that a replay without them can say so.
 pub(crate) fn note_options(subject: &dyn AnySubject, plan: &mut Plan) {
     let options = subject.options();
+    plan.notes.remove(OPTIONS);
     if !options.is_empty() && !options.contains(char::is_control) {
         plan.notes.insert(OPTIONS.into(), options.trim().into());
     }

@@ -311,6 +311,7 @@ impl Shrink {
         let property = violation.property;
         let mut shrunk = shrink_plan(subject, &plan, property, budget);
         shrunk.plan.save_for(property);
+        note_options(subject, &mut shrunk.plan);
         let into = self.output.as_ref().unwrap_or(&self.plan);
         fs::write(into, shrunk.plan.to_string()).map_err(|error| write_error(into, &error))?;
         print_line(format_args!(

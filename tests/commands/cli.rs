@@ -452,7 +452,7 @@ fn a_lab_script_can_be_drawn_and_saved() {
 }
 
 #[test]
-fn the_plan_of_a_seed_names_its_options() {
+fn a_plan_names_the_options_with_which_it_was_saved() {
     let saved = concat!(env!("CARGO_TARGET_TMPDIR"), "/with-options.plan");
     let option = "--skip-check wire-format";
     let ran = run(&format!("sim run {option} --seed 0 --output {saved}"));
@@ -463,6 +463,14 @@ fn the_plan_of_a_seed_names_its_options() {
         assert!(replayed.status.success(), "{replayed:?}");
         assert_eq!(text(&replayed.stderr).contains(&remark), is_missed);
     }
+
+    let shrunk = run(&format!("sim shrink {saved} --broken twice"));
+    assert!(shrunk.status.success(), "{shrunk:?}");
+    let remark = text(&run(&format!("sim replay {saved}")).stderr);
+    assert!(
+        remark.contains("`--broken twice`, which is not"),
+        "{remark}"
+    );
 }
 
 #[test]
