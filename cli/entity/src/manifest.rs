@@ -4,6 +4,7 @@
 //! schedules should not have to build. This module therefore writes plain JSON, and a test reads it
 //! into those types.
 
+mod field_type;
 mod indexed;
 #[cfg(feature = "schemars")]
 pub(crate) mod schemas;
@@ -18,8 +19,9 @@ pub(crate) fn describe<E: Entity>() -> Result<Value> {
     let (default, maps) = state::split(&E::default())?;
     let generated = defaults::generated::<E>()?;
     let index = |&Index { field, collation }| {
-        let value = default.get(field).map(Json::to_value).unwrap_or_default();
-        let schema = indexed::schema::<E>(field, &value);
+        let value = default.get(field).map(Json::to_value);
+        let schema = indexed::schema::<E>(field, value.as_ref().unwrap_or_default());
+        let value = value.unwrap_or_else(|| indexed::omitted_default::<E>(field));
         // Workers that declared different defaults would have the index built again and again.
         let value = (!generated.iter().any(|name| name == field)).then_some(value);
         json!({ "field": field, "collation": collation.name(), "default": value, "schema": schema })

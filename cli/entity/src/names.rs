@@ -1,12 +1,11 @@
 //! Finds the names of a type's variants or fields, which derived code passes to a deserializer.
 
-use serde::de::value::{Error, MapDeserializer, StrDeserializer};
+use serde::de::value::{Error, StrDeserializer};
 use serde::de::{
-    DeserializeOwned, DeserializeSeed, Deserializer, EnumAccess, Error as _, IntoDeserializer,
-    VariantAccess, Visitor,
+    DeserializeOwned, DeserializeSeed, Deserializer, EnumAccess, Error as _, VariantAccess, Visitor,
 };
 use std::collections::BTreeSet;
-use std::{iter, mem};
+use std::mem;
 
 type Names = &'static [&'static str];
 
@@ -47,15 +46,6 @@ pub(crate) fn variants_except<T: DeserializeOwned>(excluded: Names) -> Vec<&'sta
     }
     names.retain(|name| !excluded.contains(name));
     names
-}
-
-/// Returns the variants of the enum in a struct's field, aliases included. The list is empty if the
-/// field has another type, or is hidden, as by `serde(flatten)`.
-pub(crate) fn variants_of_field<T: DeserializeOwned>(field: &str) -> Names {
-    let mut variants = Names::default();
-    let entry = iter::once((field, Field(&mut variants)));
-    let _ = T::deserialize(MapDeserializer::new(entry));
-    variants
 }
 
 fn of_variant<T: DeserializeOwned>(variant: &'static str) -> TypeNames {
@@ -135,51 +125,5 @@ impl<'de> VariantAccess<'de> for &mut TypeNames {
 
     fn struct_variant<V: Visitor<'de>>(self, fields: Names, visitor: V) -> Result<V::Value, Error> {
         self.deserialize_struct("", fields, visitor)
-    }
-}
-
-/// Records the variants of the enum that is read from it, also within an `Option` or a newtype.
-struct Field<'a>(&'a mut Names);
-
-impl IntoDeserializer<'_> for Field<'_> {
-    type Deserializer = Self;
-
-    fn into_deserializer(self) -> Self {
-        self
-    }
-}
-
-impl<'de> Deserializer<'de> for Field<'_> {
-    type Error = Error;
-
-    fn deserialize_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, Error> {
-        Err(Error::custom(""))
-    }
-
-    fn deserialize_enum<V: Visitor<'de>>(
-        self,
-        _: &str,
-        variants: Names,
-        visitor: V,
-    ) -> Result<V::Value, Error> {
-        *self.0 = variants;
-        self.deserialize_any(visitor)
-    }
-
-    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        visitor.visit_some(self)
-    }
-
-    fn deserialize_newtype_struct<V: Visitor<'de>>(
-        self,
-        _: &str,
-        visitor: V,
-    ) -> Result<V::Value, Error> {
-        visitor.visit_newtype_struct(self)
-    }
-
-    serde::forward_to_deserialize_any! {
-        bool i8 i16 i32 i64 u8 u16 u32 u64 f32 f64 char str string bytes byte_buf unit unit_struct
-        seq tuple tuple_struct map struct identifier ignored_any
     }
 }

@@ -26,8 +26,8 @@ pub(super) struct Search {
     #[arg(value_name = "TYPE")]
     entity_type: String,
     /// A condition on an indexed field, such as owner=ann or 'total>=5'. The value must be null or
-    /// have the field's type. If you give several `=` conditions for the same field, a key has to
-    /// match only one of them.
+    /// have the field's type. It may be a JSON string, as in 'owner="null"'. If you give several
+    /// `=` conditions for the same field, a key has to match only one of them.
     #[arg(value_name = "CONDITION", value_parser = condition)]
     conditions: Vec<Condition>,
     /// Order the keys by this indexed field.

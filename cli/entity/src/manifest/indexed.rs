@@ -1,26 +1,28 @@
 //! Finds out which values an indexed field takes, since a state's type declares no schema.
 //!
-//! The gateway and `chatroom entity find` get a condition as text. They need to know whether
-//! `?field=5` means a number or a string, and which texts are other spellings of a value, or none.
+//! The gateway gets a condition as text. It needs to know whether `?field=5` means a number or a
+//! string, and which texts are other spellings of a value, or none.
 
-use crate::json::Json;
-use crate::{Entity, Value, json, names, state};
+use super::field_type::FieldType;
+use crate::json::{Json, Object};
+use crate::{Entity, Value, json, state};
 
 /// One UUID in a spelling that only a parser of UUIDs turns into the usual one, and in that.
 const UUID: [&str; 2] = [
     "0123ABCD00004000800000000000000A",
     "0123abcd-0000-4000-8000-00000000000a",
 ];
+/// A string that is no variant's name and no UUID.
+const OTHER_TEXT: &str = "?";
 
-/// Returns the JSON schema of a field that has this default.
+/// Returns the JSON schema of a field. `default` is null if the default state leaves the field out.
 pub(super) fn schema<E: Entity>(field: &str, default: &Value) -> Value {
-    let takes = |value: &Value| read::<E>(field, value).is_some();
+    let takes = |value: &Value| stored::<E>(field, value).is_some();
     let is_optional = takes(&Value::Null);
 
-    let variants = names::variants_of_field::<E>(field).iter();
-    let mut values: Vec<_> = variants.map(|name| json!(name)).filter(takes).collect();
+    let mut values = variants::<E>(field);
     // With `serde(other)`, an enum takes any string.
-    if !values.is_empty() && !takes(&json!("1")) {
+    if !values.is_empty() && !takes(&json!(OTHER_TEXT)) {
         values.extend(is_optional.then_some(Value::Null));
         return json!({ "enum": values });
     }
@@ -36,29 +38,63 @@ pub(super) fn schema<E: Entity>(field: &str, default: &Value) -> Value {
         Some(Value::Bool(_)) => "boolean",
         Some(Value::Number(number)) if number.is_f64() => "number",
         Some(Value::Number(_)) => "integer",
+        // Some integers have no 1, such as an enum that is stored as its discriminant.
+        None if matches!(FieldType::of::<E>(field), FieldType::Integer) => "integer",
         _ => "string",
     };
-    let mut schema =
-        json!({ "type": if is_optional { json!([name, "null"]) } else { json!(name) } });
+    let types = if is_optional {
+        json!([name, "null"])
+    } else {
+        json!(name)
+    };
     if is_uuid::<E>(field, default) {
-        schema["format"] = json!("uuid");
+        return json!({ "type": types, "format": "uuid" });
     }
-    schema
+    json!({ "type": types })
+}
+
+/// Returns the default of a field that the default state leaves out, as `serde(skip_serializing_if)`
+/// does. That is null, unless the field is no `Option`, and exactly one usual value is left out.
+pub(super) fn omitted_default<E: Entity>(field: &str) -> Value {
+    let is_omitted =
+        |value: &Value| stored::<E>(field, value).is_some_and(|state| !state.contains_key(field));
+    if is_omitted(&Value::Null) {
+        return Value::Null;
+    }
+    let mut omitted = variants::<E>(field);
+    omitted.extend([json!(false), json!(true), json!(0), json!(1), json!("")]);
+    omitted.retain(is_omitted);
+    match &omitted[..] {
+        [only] => only.clone(),
+        _ => Value::Null,
+    }
+}
+
+/// Returns the variants without fields, if the field is an enum.
+fn variants<E: Entity>(field: &str) -> Vec<Value> {
+    let FieldType::Enum(names) = FieldType::of::<E>(field) else {
+        return Vec::new();
+    };
+    let names = names.iter().map(|name| json!(name));
+    names
+        .filter(|name| stored::<E>(field, name).is_some())
+        .collect()
 }
 
 fn is_uuid<E: Entity>(field: &str, default: &Value) -> bool {
     let [given, usual] = UUID;
-    let stored = || {
-        let state = state::to_object(&read::<E>(field, &json!(given))?).ok()?;
-        state.get(field).map(Json::to_value)
+    let respelt = |text| {
+        stored::<E>(field, &json!(text))?
+            .get(field)
+            .map(Json::to_value)
     };
     // Other fields are spared the attempt, since their own code may trust what it reads.
     let is_candidate = default.is_null() || default.as_str().map(str::len) == Some(usual.len());
-    is_candidate && stored() == Some(json!(usual))
+    is_candidate && respelt(given) == Some(json!(usual)) && respelt(OTHER_TEXT).is_none()
 }
 
-/// Returns the default state with this value in one field, unless the field refuses it.
-fn read<E: Entity>(field: &str, value: &Value) -> Option<E> {
-    let state = [(field.to_owned(), Json::Scalar(value.clone()))].into();
-    state::read(&state, None).ok()
+/// Returns what is stored of the default state with this value, unless the field refuses it.
+fn stored<E: Entity>(field: &str, value: &Value) -> Option<Object> {
+    let given = [(field.to_owned(), Json::Scalar(value.clone()))].into();
+    state::to_object(&state::read::<E>(&given, None).ok()?).ok()
 }

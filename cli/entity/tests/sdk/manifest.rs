@@ -127,6 +127,50 @@ struct Ticket {
     status: Status,
     earlier: Earlier,
     channel: Channel,
+    author: Option<Author>,
+    age: Option<Adult>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    stars: Stars,
+    #[serde(default, skip_serializing_if = "is_default")]
+    price: f64,
+    #[serde(default, skip_serializing_if = "is_default")]
+    title: String,
+    #[serde(default, skip_serializing_if = "is_default")]
+    is_urgent: bool,
+    #[serde(default, skip_serializing_if = "is_default")]
+    votes: Option<u32>,
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(untagged)]
+enum Author {
+    Id(Uuid),
+    Name(String),
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(try_from = "u8")]
+struct Adult(u8);
+
+impl TryFrom<u8> for Adult {
+    type Error = &'static str;
+
+    fn try_from(age: u8) -> std::result::Result<Self, Self::Error> {
+        (age >= 18).then_some(Self(age)).ok_or("too young")
+    }
+}
+
+#[derive(Default, PartialEq, Serialize, Deserialize)]
+enum Stars {
+    #[serde(rename = "1")]
+    One,
+    #[default]
+    #[serde(rename = "2")]
+    Two,
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -160,6 +204,13 @@ impl Entity for Ticket {
         Index::plain("status"),
         Index::plain("earlier"),
         Index::plain("channel"),
+        Index::plain("author"),
+        Index::plain("age"),
+        Index::plain("stars"),
+        Index::plain("price"),
+        Index::plain("title"),
+        Index::plain("is_urgent"),
+        Index::plain("votes"),
     ];
     type Call = Call;
 
@@ -168,42 +219,60 @@ impl Entity for Ticket {
     }
 }
 
-#[test]
-fn a_condition_on_a_uuid_or_an_enum_is_read_as_one() {
+fn tickets() -> Manifest {
     if env::var_os("CHATROOM_WORKER").is_some() {
         App::new().entity::<Ticket>().run();
     }
-    let test = "manifest::a_condition_on_a_uuid_or_an_enum_is_read_as_one";
+    let test = "manifest::a_condition_is_read_as_a_value_of_its_field";
     let mut worker = Worker::spawn(test, "serve");
     let manifest = Manifest::parse(&worker.receive()["manifest|".len()..]).unwrap();
     assert_eq!(worker.receive(), "hello|1|Ticket");
     worker.finish();
+    manifest
+}
 
+fn index<'a>(manifest: &'a Manifest, field: &str) -> &'a chatroom_manifest::Index {
+    let mut indexes = manifest.types["Ticket"].indexes.iter();
+    indexes.find(|index| index.field == field).unwrap()
+}
+
+#[test]
+fn a_condition_is_read_as_a_value_of_its_field() {
+    let manifest = tickets();
     let id = Uuid::max().to_string();
     let upper = id.to_uppercase();
     let statuses = "one of new, open, paid";
     for (field, text, expected) in [
-        ("id", &*upper, Ok(&*id)),
-        ("parent", &upper, Ok(&id)),
+        ("id", &*upper, Ok(json!(id))),
+        ("parent", &upper, Ok(json!(id))),
         ("id", "5", Err("a UUID with hyphens")),
-        ("token", "ab", Ok("ab")),
-        ("note", &upper, Ok(&upper)),
-        ("status", "paid", Ok("paid")),
+        ("token", "ab", Ok(json!("ab"))),
+        ("note", &upper, Ok(json!(upper))),
+        ("author", "bob", Ok(json!("bob"))),
+        ("status", "paid", Ok(json!("paid"))),
         // States that were stored before a rename have the alias.
-        ("status", "new", Ok("new")),
+        ("status", "new", Ok(json!("new"))),
         ("status", "Paid", Err(statuses)),
         ("earlier", "refunded", Err(statuses)),
-        ("channel", "Fax", Ok("Fax")),
+        ("stars", "3", Err("one of 1, 2")),
+        ("channel", "Fax", Ok(json!("Fax"))),
+        ("age", "20", Ok(json!(20))),
+        ("price", "0.5", Ok(json!(0.5))),
     ] {
-        let mut indexes = manifest.types["Ticket"].indexes.iter();
-        let index = indexes.find(|index| index.field == field).unwrap();
-        let expected = expected.map(|stored| json!(stored).to_string());
         assert_eq!(
-            Kind::of(index, &manifest).read(text),
-            expected.map_err(String::from),
+            Kind::of(index(&manifest, field), &manifest).read(text),
+            expected.map(|json| json.to_string()).map_err(String::from),
             "{field}={text}"
         );
     }
+}
+
+#[test]
+fn an_index_has_the_default_that_a_state_leaves_out() {
+    let manifest = tickets();
+    let fields = ["stars", "price", "title", "is_urgent", "votes"];
+    let defaults = fields.map(|field| &index(&manifest, field).default);
+    assert_eq!(json!(defaults), json!(["2", 0, "", false, null]));
 }
 
 #[test]
