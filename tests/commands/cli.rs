@@ -466,7 +466,8 @@ fn a_plan_names_the_options_with_which_it_was_saved() {
 
     let shrunk = run(&format!("sim shrink {saved} --broken twice"));
     assert!(shrunk.status.success(), "{shrunk:?}");
-    let remark = text(&run(&format!("sim replay {saved}")).stderr);
+    let replayed = run(&format!("sim replay {saved}"));
+    let remark = text(&replayed.stderr);
     assert!(
         remark.contains("`--broken twice`, which is not"),
         "{remark}"
