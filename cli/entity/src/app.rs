@@ -6,7 +6,7 @@ use crate::task::{Registry, Type};
 use crate::testing::simulation::Simulation;
 use crate::testing::{Random, Session, Workload, World};
 use crate::{Entity, Error, Index, Request, Result, Service, Task};
-use crate::{defaults, manifest, names, state, worker};
+use crate::{defaults, manifest, names, panics, state, worker};
 use chatroom_entity_protocol::limits::{MAX_INDEXES, MAX_TYPE_NAME};
 use chatroom_entity_protocol::{is_name, is_type_name};
 
@@ -174,6 +174,7 @@ impl App {
                 "the application has no types: add one with `App::entity`",
             )));
         }
+        panics::install_hook();
         let manifest = manifest::of(&self.registry);
         #[cfg(feature = "schemars")]
         let manifest = manifest.map(|manifest| manifest::schemas::add(manifest, &self.schemas));

@@ -5,7 +5,7 @@ pub(crate) mod link;
 use crate::pool::Pool;
 use crate::task::{Failure, Registry};
 use crate::testing::simulation::Simulation;
-use crate::{Error, Result, Value, batch, panics};
+use crate::{Error, Result, Value, batch};
 use chatroom_entity_protocol::limits::MAX_WINDOW;
 use chatroom_entity_protocol::{
     Assignment, Fields, FromWorker, Hello, MANIFEST, PROTOCOL_VARIABLE, TaskId, ToWorker,
@@ -36,7 +36,6 @@ pub(crate) fn run(registry: Registry, manifest: &Value, simulation: Simulation) 
     let socket = take_socket()?;
     let output = Arc::new(Output(Mutex::new(socket.try_clone()?)));
     let input = Arc::new(Input(Mutex::new(BufReader::new(socket))));
-    panics::install_hook();
     output.send(format!("{MANIFEST}{manifest}"));
     let hello = Hello {
         types: registry.types.keys().copied().collect(),

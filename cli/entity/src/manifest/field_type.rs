@@ -1,5 +1,6 @@
 //! Finds the type of a struct's field, by what derived code asks of a deserializer.
 
+use crate::panics;
 use serde::de::value::{Error, MapDeserializer};
 use serde::de::{DeserializeOwned, Deserializer, Error as _, IntoDeserializer, Visitor};
 use std::iter;
@@ -16,8 +17,9 @@ pub(super) enum FieldType {
 impl FieldType {
     pub(super) fn of<T: DeserializeOwned>(field: &str) -> Self {
         let mut found = Self::Other;
-        // This fails, after it has recorded the type.
-        let _ = T::deserialize(MapDeserializer::new(iter::once((field, &mut found))));
+        let fields = MapDeserializer::new(iter::once((field, &mut found)));
+        // This fails after it has recorded the type, and a field's own code may then panic.
+        let _ = panics::catch(|| T::deserialize(fields));
         found
     }
 }

@@ -5,9 +5,9 @@
 
 use super::field_type::FieldType;
 use crate::json::{Json, Object};
-use crate::{Entity, Value, json, state};
+use crate::{Entity, Value, json, panics, state};
 
-/// One UUID in a spelling that only a parser of UUIDs turns into the usual one, and in that.
+/// An unusual and the usual spelling of one UUID. Only a parser of UUIDs turns one into the other.
 const UUID: [&str; 2] = [
     "0123ABCD00004000800000000000000A",
     "0123abcd-0000-4000-8000-00000000000a",
@@ -88,7 +88,7 @@ fn is_uuid<E: Entity>(field: &str, default: &Value) -> bool {
             .get(field)
             .map(Json::to_value)
     };
-    // Other fields are spared the attempt, since their own code may trust what it reads.
+    // Other fields are spared the attempt, since a panic can't be caught with `panic = "abort"`.
     let is_candidate = default.is_null() || default.as_str().map(str::len) == Some(usual.len());
     is_candidate && respelt(given) == Some(json!(usual)) && respelt(OTHER_TEXT).is_none()
 }
@@ -96,5 +96,6 @@ fn is_uuid<E: Entity>(field: &str, default: &Value) -> bool {
 /// Returns what is stored of the default state with this value, unless the field refuses it.
 fn stored<E: Entity>(field: &str, value: &Value) -> Option<Object> {
     let given = [(field.to_owned(), Json::Scalar(value.clone()))].into();
-    state::to_object(&state::read::<E>(&given, None).ok()?).ok()
+    // A field's own code may trust what it reads, and so refuse a value with a panic.
+    panics::as_error(|| state::to_object(&state::read::<E>(&given, None)?)).ok()
 }

@@ -7,7 +7,7 @@ use chatroom_entity::{App, Context, Entity, Index, LazyMap, Map, Reply, Request,
 use chatroom_entity::{json, reply};
 use chatroom_manifest::{Kind, Manifest};
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use std::env;
 use uuid::Uuid;
 
@@ -139,6 +139,20 @@ struct Ticket {
     is_urgent: bool,
     #[serde(default, skip_serializing_if = "is_default")]
     votes: Option<u32>,
+    #[serde(deserialize_with = "trusted_uuid")]
+    batch: Uuid,
+    #[serde(deserialize_with = "trusted_text")]
+    label: Option<String>,
+}
+
+fn trusted_uuid<'de, D: Deserializer<'de>>(input: D) -> std::result::Result<Uuid, D::Error> {
+    Ok(String::deserialize(input)?.parse().unwrap())
+}
+
+fn trusted_text<'de, D: Deserializer<'de>>(
+    input: D,
+) -> std::result::Result<Option<String>, D::Error> {
+    Ok(Option::deserialize(input).unwrap())
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
@@ -211,6 +225,8 @@ impl Entity for Ticket {
         Index::plain("title"),
         Index::plain("is_urgent"),
         Index::plain("votes"),
+        Index::plain("batch"),
+        Index::plain("label"),
     ];
     type Call = Call;
 
@@ -227,7 +243,7 @@ fn tickets() -> Manifest {
     let mut worker = Worker::spawn(test, "serve");
     let manifest = Manifest::parse(&worker.receive()["manifest|".len()..]).unwrap();
     assert_eq!(worker.receive(), "hello|1|Ticket");
-    worker.finish();
+    assert_eq!(worker.finish(), "");
     manifest
 }
 
@@ -258,6 +274,9 @@ fn a_condition_is_read_as_a_value_of_its_field() {
         ("channel", "Fax", Ok(json!("Fax"))),
         ("age", "20", Ok(json!(20))),
         ("price", "0.5", Ok(json!(0.5))),
+        // These fields panic on a value that they don't expect.
+        ("batch", &upper, Ok(json!(id))),
+        ("label", "5", Ok(json!("5"))),
     ] {
         assert_eq!(
             Kind::of(index(&manifest, field), &manifest).read(text),
