@@ -66,6 +66,9 @@ pub(crate) fn catch_unpoisoned<T>(run: impl FnOnce() -> T) -> Option<T> {
         }
     }
 
+    if cfg!(panic = "abort") {
+        return Some(run());
+    }
     let mut run = Some(run);
     let mut result = None;
     let _ = catch(|| {

@@ -9,7 +9,8 @@ use std::iter;
 pub(super) enum FieldType {
     /// An enum with these variants, aliases included.
     Enum(&'static [&'static str]),
-    Integer,
+    /// A number, with the name of its type in a JSON schema.
+    Number(&'static str),
     /// Any other type, or one that is hidden, as by `serde(flatten)`.
     Other,
 }
@@ -19,7 +20,7 @@ impl FieldType {
         let mut found = Self::Other;
         let fields = MapDeserializer::new(iter::once((field, &mut found)));
         // This fails after it has recorded the type, and a field's own code may then panic.
-        let _ = panics::catch(|| T::deserialize(fields));
+        panics::catch_unpoisoned(|| T::deserialize(fields));
         found
     }
 }
@@ -32,10 +33,10 @@ impl IntoDeserializer<'_> for &mut FieldType {
     }
 }
 
-macro_rules! record_integer {
-    ($($method:ident)*) => {$(
+macro_rules! record_number {
+    ($name:literal: $($method:ident)*) => {$(
         fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-            *self = FieldType::Integer;
+            *self = FieldType::Number($name);
             self.deserialize_any(visitor)
         }
     )*};
@@ -70,13 +71,15 @@ impl<'de> Deserializer<'de> for &mut FieldType {
         visitor.visit_newtype_struct(self)
     }
 
-    record_integer! {
+    record_number! { "number": deserialize_f32 deserialize_f64 }
+    record_number! {
+        "integer":
         deserialize_i8 deserialize_i16 deserialize_i32 deserialize_i64
         deserialize_u8 deserialize_u16 deserialize_u32 deserialize_u64
     }
 
     serde::forward_to_deserialize_any! {
-        bool f32 f64 char str string bytes byte_buf unit unit_struct seq tuple tuple_struct map
+        bool char str string bytes byte_buf unit unit_struct seq tuple tuple_struct map
         struct identifier ignored_any
     }
 }

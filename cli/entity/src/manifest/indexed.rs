@@ -38,8 +38,8 @@ pub(super) fn schema<E: Entity>(field: &str, default: &Value) -> Value {
         Some(Value::Bool(_)) => "boolean",
         Some(Value::Number(number)) if number.is_f64() => "number",
         Some(Value::Number(_)) => "integer",
-        // Some integers have no 1, such as an enum that is stored as its discriminant.
-        None if matches!(FieldType::of::<E>(field), FieldType::Integer) => "integer",
+        // Some numbers have no 1, such as an enum that is stored as its discriminant.
+        None if let FieldType::Number(name) = FieldType::of::<E>(field) => name,
         _ => "string",
     };
     let types = if is_optional {
@@ -97,5 +97,5 @@ fn is_uuid<E: Entity>(field: &str, default: &Value) -> bool {
 fn stored<E: Entity>(field: &str, value: &Value) -> Option<Object> {
     let given = [(field.to_owned(), Json::Scalar(value.clone()))].into();
     // A field's own code may trust what it reads, and so refuse a value with a panic.
-    panics::as_error(|| state::to_object(&state::read::<E>(&given, None)?)).ok()
+    panics::catch_unpoisoned(|| state::to_object(&state::read::<E>(&given, None).ok()?).ok())?
 }

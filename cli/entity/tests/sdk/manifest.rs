@@ -9,6 +9,7 @@ use chatroom_manifest::{Kind, Manifest};
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize};
 use std::env;
+use std::sync::Mutex;
 use uuid::Uuid;
 
 #[derive(Default, Serialize, Deserialize)]
@@ -123,7 +124,6 @@ struct Ticket {
     parent: Option<Uuid>,
     #[serde(with = "uuid::serde::simple")]
     token: Uuid,
-    note: Option<String>,
     status: Status,
     earlier: Earlier,
     channel: Channel,
@@ -142,16 +142,22 @@ struct Ticket {
     #[serde(deserialize_with = "trusted_uuid")]
     batch: Uuid,
     #[serde(deserialize_with = "trusted_text")]
-    label: Option<String>,
+    note: Option<String>,
+    weight: Option<Heavy>,
 }
 
+/// Held by the fields that panic, as a cache would be.
+static LOCK: Mutex<()> = Mutex::new(());
+
 fn trusted_uuid<'de, D: Deserializer<'de>>(input: D) -> std::result::Result<Uuid, D::Error> {
+    let _held = LOCK.lock().unwrap();
     Ok(String::deserialize(input)?.parse().unwrap())
 }
 
 fn trusted_text<'de, D: Deserializer<'de>>(
     input: D,
 ) -> std::result::Result<Option<String>, D::Error> {
+    let _held = LOCK.lock().unwrap();
     Ok(Option::deserialize(input).unwrap())
 }
 
@@ -175,6 +181,18 @@ impl TryFrom<u8> for Adult {
 
     fn try_from(age: u8) -> std::result::Result<Self, Self::Error> {
         (age >= 18).then_some(Self(age)).ok_or("too young")
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(try_from = "f64")]
+struct Heavy(f64);
+
+impl TryFrom<f64> for Heavy {
+    type Error = &'static str;
+
+    fn try_from(weight: f64) -> std::result::Result<Self, Self::Error> {
+        (weight >= 2.0).then_some(Self(weight)).ok_or("too light")
     }
 }
 
@@ -226,7 +244,7 @@ impl Entity for Ticket {
         Index::plain("is_urgent"),
         Index::plain("votes"),
         Index::plain("batch"),
-        Index::plain("label"),
+        Index::plain("weight"),
     ];
     type Call = Call;
 
@@ -263,7 +281,6 @@ fn a_condition_is_read_as_a_value_of_its_field() {
         ("parent", &upper, Ok(json!(id))),
         ("id", "5", Err("a UUID with hyphens")),
         ("token", "ab", Ok(json!("ab"))),
-        ("note", &upper, Ok(json!(upper))),
         ("author", "bob", Ok(json!("bob"))),
         ("status", "paid", Ok(json!("paid"))),
         // States that were stored before a rename have the alias.
@@ -274,9 +291,10 @@ fn a_condition_is_read_as_a_value_of_its_field() {
         ("channel", "Fax", Ok(json!("Fax"))),
         ("age", "20", Ok(json!(20))),
         ("price", "0.5", Ok(json!(0.5))),
+        ("weight", "2.5", Ok(json!(2.5))),
         // These fields panic on a value that they don't expect.
         ("batch", &upper, Ok(json!(id))),
-        ("label", "5", Ok(json!("5"))),
+        ("note", &upper, Ok(json!(upper))),
     ] {
         assert_eq!(
             Kind::of(index(&manifest, field), &manifest).read(text),
