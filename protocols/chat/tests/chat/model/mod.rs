@@ -294,6 +294,18 @@ fn waiting_links_take_over_one_after_the_other() {
     }
 }
 
+/// Clients 2 to 5 fill the listener's table while they wait for a connection slot.
+#[test]
+fn refused_clients_may_read_their_error_before_they_are_evicted() {
+    let mut pair = Pair::new(1 << 30);
+    for client in 0..6 {
+        pair.step(Step::Client);
+        pair.step(Step::ClientBytes(client, b"get\n".to_vec()));
+    }
+    pair.step(Step::Advance(500));
+    assert_eq!(pair.clients.len(), 2);
+}
+
 proptest! {
     #![proptest_config(cases(600))]
     #[test]

@@ -278,7 +278,12 @@ impl Reference {
                 .clients
                 .iter()
                 .filter(|m| !m.1.has_slot && !self.idle(*m.0));
-            let at = |m: &Client| m.waits.is_none().then(|| by(m.since, m.heard));
+            let at = |m: &Client| match m.waits {
+                Some(_) => None,
+                // It has a moment to read its last lines, however old it is.
+                None if m.dismissed || m.finished => Some(m.heard + GRACE),
+                None => Some(by(m.since, m.heard)),
+            };
             without_slot.map(|(c, m)| (m.order, *c, at(m))).collect()
         } else {
             let strangers = self

@@ -35,6 +35,7 @@ impl Reference {
         if let Some(client) = client.filter(|client| client.waits.is_some()) {
             client.waits = None;
             client.finished = true;
+            client.heard = self.now;
             let unprocessed = std::mem::take(&mut client.unprocessed);
             self.client_lines(conn, &unprocessed);
         }
@@ -116,6 +117,7 @@ impl Reference {
         client.has_slot = false;
         client.waits = None;
         client.dismissed = true;
+        client.heard = self.now;
         self.schedule_slots(self.now + PLACE_TIMEOUT);
     }
 
