@@ -55,8 +55,11 @@ fn restart_and_transfer(mark: char) -> (Group, Vec<String>) {
         let text = format!("{number}{mark}\u{e4}{}", "x".repeat(60_000));
         master.send(&format!("broadcast {text}"));
         texts.push(text);
+        // Each text may need a sync of its own, and a busy disk can't make 80 within one timeout.
+        if number % 10 == 9 {
+            wait_for_texts(&group[0], &texts);
+        }
     }
-    wait_for_texts(&group[0], &texts);
     for id in 0..2 {
         let snapshot = group.state(id).join("paxos-snapshot.snapshot");
         until("a snapshot is stored", || snapshot.exists());
